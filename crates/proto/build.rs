@@ -28,6 +28,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(files, [root])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("keyward.bin"), descriptors.encode_to_vec())?;
+    std::fs::write(out.join("unary.rs"), unary_calls(&descriptors))?;
     let mut code = tonic_prost_build::configure();
     // The messages of the key service have more than a wire format: `keyward-api` defines them.
     for message in descriptors
@@ -44,4 +45,22 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     // Maps become BTreeMaps: a simulation must iterate in the same order in each run.
     code.btree_map(".").compile_fds(descriptors)?;
     Ok(())
+}
+
+/// Returns an `impl Unary` for the request of each RPC without streams.
+fn unary_calls(descriptors: &protox::prost_reflect::prost_types::FileDescriptorSet) -> String {
+    let mut code = String::new();
+    for service in descriptors.file.iter().flat_map(|file| &file.service) {
+        for rpc in
+            service.method.iter().filter(|it| !it.client_streaming() && !it.server_streaming())
+        {
+            let [request, response] = [rpc.input_type(), rpc.output_type()]
+                .map(|name| name.replace(".keyward.v1.", "v1::"));
+            let path = format!("/keyward.v1.{}/{}", service.name(), rpc.name());
+            code += &format!(
+                "impl Unary for {request} {{ const PATH: &str = {path:?}; type Response = {response}; }}\n"
+            );
+        }
+    }
+    code
 }

@@ -21,8 +21,8 @@ TABLE = ROOT / "tests/guards/calls.txt"
 IAM, SERVICE = f"arn:aws:iam::{ACCOUNT}", "archive.example"
 POLICY = policy(*(allow("kms:*", to=who) for who in [root(ACCOUNT), root(OTHER_ACCOUNT), {"Service": SERVICE}]))
 OPERATIONS = [method.name for method in stubs.messages.DESCRIPTOR.services_by_name["KeyService"].methods]
-DECLARATIONS = (ROOT / "crates/contract/api/src/actions.rs").read_text()
-ACTIONS = re.findall(r'action\("(\w+):(\w+)",.*?,\s+"([\w ]*)",\s+"([\w ]*)"\)', DECLARATIONS, re.DOTALL)
+DECLARATIONS = (ROOT / "crates/contract/api/src/actions/calls.rs").read_text()
+ACTIONS = re.findall(r"(\w+):(\w+)\(([\w ]*)\[([\w ]*)\]\)", DECLARATIONS)
 # A token, a secret or an open request decides these, and not the kind of caller.
 WITH_OTHER_PROOF = {"AssumeRoleWithWebIdentity", "OpenBreakGlass"} | {
     f"{verb}Request" for verb in ["Approve", "Deny", "Justify", "Review"]
@@ -166,7 +166,7 @@ def outcome(caller, second, call):
 
 
 def test_each_call_admits_exactly_the_callers_of_its_row(binary, tmp_path):
-    assert len(ACTIONS) == DECLARATIONS.count('action("')
+    assert len(ACTIONS) == len(re.findall(r"^ +(iam|sts|keyward):", DECLARATIONS, re.MULTILINE))
     with Regions(binary) as regions, Issuer(tmp_path) as issuer:
         site, rows = Site(regions, REGION), {}
         everybody = callers(site, Site(regions, OTHER_REGION), issuer)

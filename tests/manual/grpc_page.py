@@ -78,4 +78,4 @@ def generate() -> dict[str, str]:
         *("## Old names", "A node also serves these RPCs under an old name."),
         table(["old name", "current name"], [(codes([old]), codes([new])) for old, new in renamed]),
     ]
-    return {"grpc.md": page("gRPC API", "proto/ and crates/contract/api/src/actions.rs", *blocks)}
+    return {"grpc.md": page("gRPC API", "proto/ and crates/contract/api/src/actions/calls.rs", *blocks)}

@@ -15,7 +15,7 @@ def entries(root: pathlib.Path) -> Iterator[str]:
     for method, segments in find("tools/ui/src/routes.rs", r"\((GET|POST), \[(.*?)\]\) =>"):
         names = [literal or "*" for literal, _ in re.findall(r'"(.*?)"|(\w+)', segments)]
         yield f"keyward ui {method} /{'/'.join(names)}"
-    for name, required, optional in find("contract/api/src/actions.rs", r'action\("(.*?)",[^"]*"([^"]*)",\s*"([^"]*)"'):
+    for name, required, optional in find("contract/api/src/actions/calls.rs", r"(\w+:\w+)\(([\w ]*)\[([\w ]*)\]\)"):
         yield f"keyward {name} needs [{' '.join(required.split())}]"
         yield from (f"keyward {name} {parameter}" for parameter in re.findall(r"\w+", f"{required} {optional}"))
     for name, method, level, query in find(

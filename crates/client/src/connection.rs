@@ -3,19 +3,17 @@
 mod backlog;
 mod changes;
 mod channel;
+mod typed;
 
 use std::collections::BTreeMap;
-use std::fmt;
 use std::future::Future;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyward_api::actions::Action;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, InputError, Kind, encode_certificates};
-use keyward_model::{describe, with_causes};
-use keyward_proto::v1::access_service_client::AccessServiceClient;
+use keyward_model::describe;
 use keyward_proto::v1::audit_service_client::AuditServiceClient;
 use keyward_proto::v1::hsm_service_client::HsmServiceClient;
 use keyward_proto::v1::join_service_client::JoinServiceClient;
@@ -25,14 +23,15 @@ use keyward_proto::v1::quota_service_client::QuotaServiceClient;
 use keyward_proto::v1::region_service_client::RegionServiceClient;
 use keyward_proto::v1::secrets_service_client::SecretsServiceClient;
 use keyward_proto::v1::snapshot_service_client::SnapshotServiceClient;
-use keyward_proto::{rpc, v1};
-use prost::Message;
+
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
-use tonic::{Code, Request, Response, Status};
+use tonic::{Request, Response, Status};
 use x509_parser::parse_x509_certificate;
 
 use self::channel::NodeChannel;
-use crate::session::{NOT_CONNECTED, Session, SessionConfig, SessionConfigError};
+use crate::error::transport::Break;
+use crate::error::{CallError, DetailedError, Details};
+use crate::session::{Session, SessionConfig, SessionConfigError};
 
 /// After this time without a connection, the client tries the next node.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,131 +80,6 @@ pub enum ConfigError {
     /// The caller's certificate cannot be parsed.
     #[error("cannot parse the caller's certificate: {0}")]
     Certificate(String),
-}
-
-/// How hyper's error begins if a connection closes before it has taken a request.
-const NEVER_SENT: &str = "operation was canceled";
-
-/// The error of a call: the server's typed error, or a failure to reach a server.
-#[derive(Debug, Clone)]
-pub struct CallError {
-    /// The error name, as in AWS KMS. None if no server responded.
-    pub code: Option<String>,
-    /// The error message.
-    pub message: String,
-    /// Whether the same call may succeed later.
-    pub retryable: bool,
-    /// Whether the outcome is unknown: the call may have taken effect.
-    pub outcome_unknown: bool,
-    /// The exhausted quota, if the call was throttled.
-    pub throttle: Option<v1::Throttle>,
-}
-
-impl fmt::Display for CallError {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        match &self.code {
-            Some(code) if self.message.is_empty() => f.write_str(code),
-            Some(code) => write!(f, "{code}: {}", self.message),
-            None => f.write_str(&self.message),
-        }?;
-        match &self.throttle {
-            Some(throttle) => {
-                write!(f, ". Try again in {} ms", throttle.retry_after_milliseconds)
-            }
-            None => Ok(()),
-        }
-    }
-}
-
-impl std::error::Error for CallError {}
-
-impl CallError {
-    /// Returns the error for the server's typed detail.
-    pub(crate) fn from_detail(detail: v1::ErrorDetail) -> Self {
-        Self {
-            code: Some(detail.code),
-            message: detail.message,
-            retryable: detail.retryable,
-            outcome_unknown: detail.outcome_unknown,
-            throttle: detail.throttle,
-        }
-    }
-}
-
-impl From<Status> for CallError {
-    fn from(status: Status) -> Self {
-        let detail = rpc::Status::decode(status.details())
-            .ok()
-            .and_then(|envelope| envelope.details.into_iter().next())
-            .and_then(|any| v1::ErrorDetail::decode(any.value.as_slice()).ok());
-        match detail {
-            Some(detail) => Self::from_detail(detail),
-            None => Self {
-                code: None,
-                message: explain(&status),
-                retryable: status.code() == Code::Unavailable
-                    || status.message().starts_with(NEVER_SENT),
-                outcome_unknown: status.code() == Code::DeadlineExceeded,
-                throttle: None,
-            },
-        }
-    }
-}
-
-/// Returns the text of a connection error, with an explanation for the most common ones.
-pub(crate) fn explain(status: &Status) -> String {
-    // The libraries' own texts have Rust's debug output. They are searched, but not shown.
-    let first: &(dyn std::error::Error + 'static) = status;
-    let chain = std::iter::successors(Some(first), |&error| error.source());
-    let all: String = chain.map(ToString::to_string).collect();
-    let message = Some(status.message()).filter(|message| !message.is_empty());
-    let text = with_causes(message.unwrap_or(status.code().description()).to_owned(), status);
-    let causes = [
-        (
-            "CertificateExpired",
-            "the server rejected the certificate: it has expired; get a new one from an operator. \
-             If no operator has a valid certificate, run `keyward cluster recover-operator`",
-        ),
-        ("certificate expired", "the server's or the caller's certificate has expired"),
-        (
-            "UnknownCA",
-            "the server rejected the certificate: it was not issued by this Region's authority",
-        ),
-        (
-            "DecryptError",
-            "the server rejected the certificate: it was not issued by this Region's authority",
-        ),
-        ("BadCertificate", "the server rejected the certificate"),
-        ("alert: CertificateUnknown", "the server rejected the certificate"),
-        ("CertificateRequired", "the server requires a client certificate"),
-        (
-            "UnknownIssuer",
-            "the server's certificate was not issued by the given CA: is this the right Region?",
-        ),
-        (
-            // The server belongs to another Region with the same name, whose authority has the same
-            // subject.
-            "BadSignature",
-            "the server's certificate was not issued by the given CA: is this the right Region?",
-        ),
-        (
-            "not valid for name",
-            "the server's certificate lacks this name: use the node's own address, or add the name \
-             to its tls.names",
-        ),
-        ("InvalidContentType", "this port does not speak TLS: is it the node's gRPC port?"),
-        ("receiving response with status", "this is not a node's gRPC port: is it the AWS port?"),
-        (
-            "tls handshake eof",
-            "the connection was closed at once, as a load balancer does if no node is ready",
-        ),
-        ("dns error", "the host name cannot be resolved"),
-        ("Connection refused", "nothing listens there: is the node running?"),
-    ];
-    match causes.iter().find(|(pattern, _)| all.contains(pattern)) {
-        Some((_, cause)) => format!("{cause} ({text})"),
-        None => text,
-    }
 }
 
 /// Splits `host:port`. An IPv6 address must be in brackets. Returns None for anything else, such as
@@ -282,7 +156,7 @@ impl Client {
                 .tcp_nodelay(true)
                 .tls_config(tls.clone())
                 .map_err(|e| match describe(&e) {
-                    why if why.contains("key mismatch") => ConfigError::KeyMismatch,
+                    _ if is_key_mismatch(&e) => ConfigError::KeyMismatch,
                     why => ConfigError::Tls(why),
                 })?;
             Ok(NodeChannel::new(prepared))
@@ -311,7 +185,7 @@ impl Client {
         Ok(Self { endpoints, channels, preferred, timeout, is_foreign: false, session })
     }
 
-    async fn renew_session(&self) -> Result<(), CallError> {
+    async fn renew_session(&self) -> Result<(), DetailedError> {
         match &self.session {
             Some(session) => session.renew_if_due(self).await,
             None => Ok(()),
@@ -335,7 +209,7 @@ impl Client {
         self.renew_session().await?;
         let node = self.preferred();
         let call = |channel, r| call(KeyServiceClient::new(channel), r);
-        let result = self.call_node(node, message, &call).await;
+        let result = self.call_node(node, message, &call).await.map_err(CallError::from);
         self.update_preferred(node, &result);
         result
     }
@@ -347,12 +221,7 @@ impl Client {
         action: &str,
         parameters: BTreeMap<String, String>,
     ) -> Result<zeroize::Zeroizing<String>, CallError> {
-        let changes = Action::named(action).is_none_or(Action::changes);
-        let retry = if changes { Retry::IfUnsent } else { Retry::Safe };
-        let request = v1::CallActionRequest { action: action.to_owned(), parameters };
-        let call =
-            |channel, r| async move { AccessServiceClient::new(channel).call_action(r).await };
-        Ok(self.invoke(retry, request, call).await?.json.into())
+        Ok(self.send_action(action.to_owned(), parameters).await?)
     }
 
     /// Prefers the next node if `node` does not serve. Throttling is no reason: a quota applies to
@@ -375,7 +244,7 @@ impl Client {
         retry: Retry,
         message: In,
         call: F,
-    ) -> Result<Out, CallError>
+    ) -> Result<Out, DetailedError>
     where
         In: Clone,
         F: Fn(Channel, Request<In>) -> Fut,
@@ -391,24 +260,24 @@ impl Client {
         &self,
         retry: Retry,
         call: impl Fn(usize) -> Fut,
-    ) -> Result<Out, CallError>
+    ) -> Result<Out, DetailedError>
     where
-        Fut: Future<Output = Result<Out, CallError>>,
+        Fut: Future<Output = Result<Out, DetailedError>>,
     {
-        self.try_nodes(retry, call).await.map_err(|error| with_outcome(retry, error))
+        self.try_nodes(retry, call).await.map_err(|error| error.with_outcome(retry))
     }
 
     async fn try_nodes<Out, Fut>(
         &self,
         retry: Retry,
         call: impl Fn(usize) -> Fut,
-    ) -> Result<Out, CallError>
+    ) -> Result<Out, DetailedError>
     where
-        Fut: Future<Output = Result<Out, CallError>>,
+        Fut: Future<Output = Result<Out, DetailedError>>,
     {
         let count = self.channels.len();
         let first = self.preferred();
-        let mut last: Option<CallError> = None;
+        let mut last: Option<DetailedError> = None;
         let end = RealEnv.boot_now() + self.timeout;
         for round in 0..ROUNDS_MAX {
             for step in 0..count {
@@ -420,7 +289,7 @@ impl Client {
                     }
                     Err(error) => error,
                 };
-                if !may_retry(retry, &error) {
+                if !error.may_retry(retry) {
                     return Err(error);
                 }
                 // A quota applies to the whole Region, so another node would throttle the call,
@@ -432,7 +301,7 @@ impl Client {
                     }
                     RealEnv.sleep(wait).await;
                 }
-                if last.as_ref().is_none_or(|last| error_rank(&error) >= error_rank(last)) {
+                if last.as_ref().is_none_or(|last| error.rank() >= last.rank()) {
                     last = Some(error);
                 }
             }
@@ -467,7 +336,7 @@ impl Client {
         node: usize,
         message: In,
         call: &F,
-    ) -> Result<Out, CallError>
+    ) -> Result<Out, DetailedError>
     where
         F: Fn(Channel, Request<In>) -> Fut,
         Fut: Future<Output = Result<Response<Out>, Status>> + Send,
@@ -491,11 +360,13 @@ impl Client {
     }
 
     /// Returns the error for a node's status, with the node's endpoint if no server responded.
-    pub(crate) fn call_error(&self, node: usize, status: Status) -> CallError {
-        let mut error = CallError::from(status);
+    pub(crate) fn call_error(&self, node: usize, status: Status) -> DetailedError {
+        let mut detailed = DetailedError::from(status);
+        let Details { error, cause, is_of_aws_port, .. } = &mut *detailed.0;
+        *is_of_aws_port = self.session.is_some();
         if error.code.is_none() {
-            let closed = ["roken pipe", "onnection reset", "connection closed"];
-            if self.is_foreign && closed.iter().any(|pattern| error.message.contains(pattern)) {
+            if self.is_foreign && *cause == Break::Closed {
+                *cause = Break::Certificate;
                 // The server may have rejected the certificate. Its TLS alert can get lost if the
                 // server closes the connection while the client writes. But a connection can also
                 // break after the server has read the request. So this says nothing of the outcome.
@@ -507,7 +378,7 @@ impl Client {
             }
             error.message = format!("{}: {}", self.endpoints[node], error.message);
         }
-        error
+        detailed
     }
 }
 
@@ -530,6 +401,7 @@ macro_rules! services {
             {
                 self.$run(retry, message, |channel, request| call($service::new(channel), request))
                     .await
+                    .map_err(CallError::from)
             })+
         }
     };
@@ -556,58 +428,10 @@ services! {
     joining: JoinServiceClient, run;
 }
 
-/// Sets `outcome_unknown` and `retryable` of an error without a server's typed detail. They depend
-/// on whether the request was sent, and on whether the call may be repeated.
-fn with_outcome(retry: Retry, error: CallError) -> CallError {
-    // With TLS 1.3, the client may send its request before the server has checked the certificate.
-    // A server that rejects the certificate sends a fatal alert, and does not read the request. If
-    // a connection breaks without an alert, the server may have read the request.
-    let failed_handshake = ["rejected the certificate", "requires a client certificate"];
-    let is_unsent =
-        error.retryable || failed_handshake.iter().any(|pattern| error.message.contains(pattern));
-    match retry {
-        _ if error.code.is_some() => error,
-        Retry::IfUnsent => CallError { outcome_unknown: !is_unsent, ..error },
-        // The call is idempotent, so it does not matter whether it took effect.
-        Retry::Safe => CallError {
-            outcome_unknown: false,
-            retryable: error.retryable || error.outcome_unknown,
-            ..error
-        },
-    }
-}
-
-/// Ranks the errors of a call's attempts. A server's typed error says more than the failure to reach
-/// another server, and any such failure says more than a connection that closed before the request.
-fn error_rank(error: &CallError) -> (bool, bool) {
-    (error.code.is_some(), error.code.is_some() || !error.message.contains(NEVER_SENT))
-}
-
-fn may_retry(retry: Retry, error: &CallError) -> bool {
-    if error.outcome_unknown && retry == Retry::IfUnsent {
-        return false;
-    }
-    match (&error.code, retry) {
-        // The server's typed error says whether a retry can help.
-        (Some(_), _) => error.retryable,
-        // When a node dies, its calls fail with various status codes, so the code does not matter.
-        // A call that timed out has no time left for a retry.
-        (None, Retry::Safe) => error.retryable || !error.outcome_unknown,
-        (None, Retry::IfUnsent) => {
-            let unsent = [
-                "tcp connect error",
-                "Connection refused",
-                "connect timed out",
-                // A load balancer accepts a connection before it knows whether a node does.
-                "tls handshake eof",
-                // A node that has missed a removal has a certificate of a former authority.
-                "invalid peer certificate",
-                NEVER_SENT,
-                NOT_CONNECTED,
-            ];
-            error.retryable && unsent.iter().any(|pattern| error.message.contains(pattern))
-        }
-    }
+fn is_key_mismatch(error: &(dyn std::error::Error + 'static)) -> bool {
+    use tokio_rustls::rustls::Error::InconsistentKeys;
+    matches!(error.downcast_ref(), Some(InconsistentKeys(_)))
+        || error.source().is_some_and(is_key_mismatch)
 }
 
 /// Returns whether `authority` signed `certificate`, both DER.
@@ -634,24 +458,15 @@ fn check_expiry(der: &[u8]) -> Result<(), ConfigError> {
 
 #[cfg(test)]
 mod tests {
+    use tonic::Code;
+
     use super::*;
 
-    #[test]
-    fn calls_are_retried_after_a_broken_connection_only_if_that_is_safe() {
-        // The status codes that tonic returns for a node that dies while it responds.
-        for code in [Code::Unknown, Code::Internal, Code::Cancelled, Code::Unavailable] {
-            let error = CallError::from(Status::new(code, "h2 protocol error: broken pipe"));
-            assert!(may_retry(Retry::Safe, &error), "{code:?}");
-            assert!(!may_retry(Retry::IfUnsent, &error), "{code:?}");
-        }
-        let late = CallError::from(Status::deadline_exceeded("the call timed out"));
-        assert!(!may_retry(Retry::Safe, &late) && !may_retry(Retry::IfUnsent, &late));
-        let unsent = CallError::from(Status::unavailable("tcp connect error"));
-        assert!(may_retry(Retry::IfUnsent, &unsent));
+    fn not_connected() -> Status {
+        Status::from_error(tonic::ConnectError("any words".into()).into())
     }
 
-    #[tokio::test]
-    async fn a_change_is_retried_if_its_connection_closed_before_it_took_the_request() {
+    async fn not_taken() -> Vec<Status> {
         use hyper_util::rt::{TokioExecutor, TokioIo};
         let (near, _far) = tokio::io::duplex(4096);
         let opened =
@@ -660,10 +475,41 @@ mod tests {
         let queued = sender.send_request(http::Request::new(String::new()));
         drop(connection);
         let late = sender.send_request(http::Request::new(String::new()));
-        for failed in [queued.await, late.await] {
-            let error = CallError::from(Status::from_error(failed.unwrap_err().into()));
-            assert!(may_retry(Retry::IfUnsent, &error), "{error:?}");
-            assert!(!with_outcome(Retry::IfUnsent, error).outcome_unknown);
+        [queued.await, late.await].map(|it| Status::from_error(it.unwrap_err().into())).into()
+    }
+
+    #[test]
+    fn no_words_prove_that_a_change_was_not_sent() {
+        // A proxy can respond with any of these after it has passed the request on.
+        for words in
+            ["upstream: Connection refused", "tcp connect error", "operation was canceled", ""]
+        {
+            let error = DetailedError::from(Status::unavailable(words));
+            assert!(!error.may_retry(Retry::IfUnsent), "{words}");
+            assert!(error.with_outcome(Retry::IfUnsent).outcome_unknown, "{words}");
+        }
+    }
+
+    #[test]
+    fn calls_are_retried_after_a_broken_connection_only_if_that_is_safe() {
+        // The status codes that tonic returns for a node that dies while it responds.
+        for code in [Code::Unknown, Code::Internal, Code::Cancelled, Code::Unavailable] {
+            let error = DetailedError::from(Status::new(code, "h2 protocol error: broken pipe"));
+            assert!(error.may_retry(Retry::Safe), "{code:?}");
+            assert!(!error.may_retry(Retry::IfUnsent), "{code:?}");
+        }
+        let late = DetailedError::from(Status::deadline_exceeded("the call timed out"));
+        assert!(!late.may_retry(Retry::Safe) && !late.may_retry(Retry::IfUnsent));
+        let unsent = DetailedError::from(not_connected());
+        assert!(unsent.may_retry(Retry::IfUnsent));
+    }
+
+    #[tokio::test]
+    async fn a_change_is_retried_if_its_connection_closed_before_it_took_the_request() {
+        for status in not_taken().await {
+            let error = DetailedError::from(status);
+            assert!(error.may_retry(Retry::IfUnsent), "{error:?}");
+            assert!(!error.with_outcome(Retry::IfUnsent).outcome_unknown);
         }
     }
 
@@ -678,10 +524,10 @@ mod tests {
             session: None,
         };
         let attempts = AtomicUsize::new(0);
-        let call = async |_| -> Result<(), CallError> {
-            Err(CallError::from(match attempts.fetch_add(1, Ordering::Relaxed) {
+        let call = async |_| -> Result<(), DetailedError> {
+            Err(DetailedError::from(match attempts.fetch_add(1, Ordering::Relaxed) {
                 0 => Status::unknown("received fatal alert: UnknownCA"),
-                _ => Status::cancelled(NEVER_SENT),
+                _ => not_taken().await.remove(0),
             }))
         };
         let error = client.with_failover(Retry::Safe, call).await.unwrap_err();
@@ -700,9 +546,8 @@ mod tests {
                 is_foreign,
                 session: None,
             };
-            let outcome_unknown = |status| {
-                with_outcome(Retry::IfUnsent, client.call_error(0, status)).outcome_unknown
-            };
+            let outcome_unknown =
+                |status| client.call_error(0, status).with_outcome(Retry::IfUnsent).outcome_unknown;
             for broken in ["Connection reset by peer", "broken pipe", "connection closed"] {
                 let status = Status::unknown(format!("h2 protocol error: {broken}"));
                 assert!(outcome_unknown(status), "{broken}, foreign certificate: {is_foreign}");
@@ -711,7 +556,7 @@ mod tests {
                 let status = Status::unknown(format!("received fatal alert: {alert}"));
                 assert!(!outcome_unknown(status), "{alert}");
             }
-            assert!(!outcome_unknown(Status::unavailable("tcp connect error")));
+            assert!(!outcome_unknown(not_connected()));
         }
     }
 }

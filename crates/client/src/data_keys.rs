@@ -11,7 +11,7 @@ use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 use zeroize::Zeroizing;
 
-use crate::connection::CallError;
+use crate::CallError;
 
 /// Limits on the use of cached data keys.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -15,7 +15,8 @@ use tokio::sync::{mpsc, oneshot};
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Status, Streaming};
 
-use crate::connection::{CallError, Client, Retry};
+use crate::DetailedError;
+use crate::{CallError, Client, Retry};
 
 /// The most calls that are queued on one stream. Further callers wait.
 const QUEUED_CALLS_MAX: usize = 256;
@@ -72,7 +73,7 @@ impl CallStream {
                 Err(status) => {
                     break Status::unavailable(format!(
                         "the stream broke: {}",
-                        crate::connection::explain(&status)
+                        crate::error::transport::explain(&status).0
                     ));
                 }
             }
@@ -164,18 +165,18 @@ impl DataPlane {
     /// Fails if the server returns an error or does not respond.
     pub async fn once(&self, call: Call) -> Result<Outcome, CallError> {
         let node = self.client.preferred();
-        let result = self.call_node(node, call).await;
+        let result = self.call_node(node, call).await.map_err(CallError::from);
         self.client.update_preferred(node, &result);
         result
     }
 
-    async fn call_node(&self, node: usize, call: Call) -> Result<Outcome, CallError> {
+    async fn call_node(&self, node: usize, call: Call) -> Result<Outcome, DetailedError> {
         let result = match self.stream_to(node).await {
             Ok(stream) => stream.call(call, self.client.timeout()).await,
             Err(status) => Err(status),
         };
         let error = match result {
-            Ok(Outcome::Error(detail)) => CallError::from_detail(detail),
+            Ok(Outcome::Error(detail)) => DetailedError::from_detail(detail),
             Ok(outcome) => return Ok(outcome),
             Err(status) => self.client.call_error(node, status),
         };
@@ -188,7 +189,10 @@ impl DataPlane {
     }
 
     async fn run(&self, call: Call) -> Result<Outcome, CallError> {
-        self.client.with_failover(Retry::Safe, |node| self.call_node(node, call.clone())).await
+        self.client
+            .with_failover(Retry::Safe, |node| self.call_node(node, call.clone()))
+            .await
+            .map_err(CallError::from)
     }
 }
 

@@ -17,7 +17,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use parking_lot::Mutex;
 
-use crate::connection::{CallError, Client, ClientConfig, ConfigError};
+use crate::{CallError, Client, ClientConfig, ConfigError};
 
 /// The limits of failover between Regions.
 #[derive(Clone, Copy, Debug, PartialEq)]

@@ -14,6 +14,7 @@
 //! # Files
 //! * `connection.rs`, `data_plane.rs` and `failover.rs`: single calls, streams, and failover
 //!   between Regions.
+//! * `error.rs`: errors, their reasons, and which allow a retry.
 //! * `session.rs` and `session/`: calls without a certificate.
 //! * `data_keys.rs`: the cache of data keys.
 //! * `esdk/`: the message format. Start at `mod.rs`.
@@ -21,6 +22,7 @@
 mod connection;
 mod data_keys;
 mod data_plane;
+mod error;
 pub mod esdk;
 mod failover;
 #[cfg(test)]
@@ -30,9 +32,10 @@ mod old_names;
 mod session;
 mod user_agent;
 
-pub use connection::{CallError, Client, ClientConfig, ConfigError, Retry, host_and_port};
+pub use connection::{Client, ClientConfig, ConfigError, Retry, host_and_port};
 pub use data_keys::{CacheLimits, Context, DataKey, DataKeyCache};
 pub use data_plane::DataPlane;
+pub use error::{CallError, DetailedError};
 pub use failover::{FailoverConfig, RegionalClient, region_independent_key_id};
 #[doc(hidden)]
 pub use old_names::{Repeat, in_any_region};

@@ -19,7 +19,7 @@ use tonic::transport::Channel;
 use zeroize::Zeroizing;
 
 use self::credentials::Credentials;
-pub(crate) use self::port::NOT_CONNECTED;
+
 use self::port::Port;
 
 /// How the message begins if a call fails because there is no session for it.

@@ -16,3 +16,13 @@ pub mod rpc {
 
 /// The encoded descriptor set, for gRPC reflection.
 pub const DESCRIPTOR_SET: &[u8] = include_bytes!(concat!(env!("OUT_DIR"), "/keyward.bin"));
+
+/// The request of an RPC without streams.
+pub trait Unary: prost::Message + Clone + 'static {
+    /// The path of the RPC in gRPC.
+    const PATH: &str;
+    /// What the RPC returns.
+    type Response: prost::Message + Default + 'static;
+}
+
+include!(concat!(env!("OUT_DIR"), "/unary.rs"));

@@ -28,9 +28,9 @@ class Action(typing.NamedTuple):
 
 
 def declarations():
-    source = (ROOT / "crates/contract/api/src/actions.rs").read_text()
-    rows = re.findall(r'action\("(iam|sts):(\w+)",.*?"([\w ]*)",\s+"([\w ]*)"\),', source, re.DOTALL)
-    assert len(rows) == len(re.findall(r'action\(\s*"(iam|sts):', source))
+    source = (ROOT / "crates/contract/api/src/actions/calls.rs").read_text()
+    rows = re.findall(r"(iam|sts):(\w+)\(([\w ]*)\[([\w ]*)\]\)", source)
+    assert len(rows) == len(re.findall(r"^ +(iam|sts):", source, re.MULTILINE))
     return {name: Action(service, required.split(), optional.split()) for service, name, required, optional in rows}
 
 

@@ -12,7 +12,7 @@ use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
 
-use super::{CallError, Client, Retry};
+use super::{Client, DetailedError, Retry};
 
 /// No retry begins later than this, so that each one arrives while the Region knows the call.
 const RETRY_TIME_MAX: Duration = Duration::from_millis(RETRY_WINDOW_MS.unsigned_abs() / 2);
@@ -32,7 +32,7 @@ impl Client {
         retry: Retry,
         message: In,
         call: F,
-    ) -> Result<Out, CallError>
+    ) -> Result<Out, DetailedError>
     where
         In: Clone,
         F: Fn(Channel, Request<In>) -> Fut,
@@ -82,10 +82,11 @@ impl Client {
 }
 
 /// Returns the error of a change whose retry has failed too. The outcome is still unknown.
-fn after_unknown_outcome(first: CallError, last: CallError) -> CallError {
+fn after_unknown_outcome(first: DetailedError, mut last: DetailedError) -> DetailedError {
     if last.code.is_none() || last.retryable {
         return first;
     }
-    let message = format!("{} (an earlier attempt may have taken effect)", last.message);
-    CallError { message, outcome_unknown: true, ..last }
+    last.0.error.message += " (an earlier attempt may have taken effect)";
+    last.0.error.outcome_unknown = true;
+    last
 }

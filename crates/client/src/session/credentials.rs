@@ -5,10 +5,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use http::request::Parts;
+use keyward_api::responses::IssuedSession;
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_input::InputError;
 use keyward_sigv4::{Query, Signer, canonical_query};
-use serde::Deserialize;
+
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 use tokio::sync::Mutex;
@@ -18,7 +19,8 @@ use zeroize::Zeroizing;
 use super::port::{FORM, Port};
 use super::token::TokenFile;
 use super::{NO_SESSION, Session, SessionCaller, SessionConfigError};
-use crate::{CallError, Client, Retry};
+use crate::DetailedError;
+use crate::{Client, Retry};
 
 /// The shortest session that STS gives. Nobody can use it once the process has ended, but it takes
 /// room in the Region until it expires.
@@ -45,21 +47,6 @@ pub(super) struct Keys {
     clock_offset: i64,
     /// In boot time.
     renew_at: Duration,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Assumed {
-    credentials: Issued,
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Issued {
-    access_key_id: String,
-    secret_access_key: String,
-    session_token: String,
-    expiration: String,
 }
 
 impl Credentials {
@@ -114,17 +101,18 @@ impl Session {
     pub(crate) fn renew_if_due<'a>(
         &'a self,
         client: &'a Client,
-    ) -> BoxFuture<'a, Result<(), CallError>> {
+    ) -> BoxFuture<'a, Result<(), DetailedError>> {
         Box::pin(async move {
             let Some(identity) = &self.credentials.web_identity else { return Ok(()) };
             let mut keys = self.credentials.keys.lock().await;
             if keys.as_ref().is_some_and(|keys| RealEnv.boot_now() < keys.renew_at) {
                 return Ok(());
             }
-            let no_session = |error: CallError| CallError {
-                message: format!("{NO_SESSION} of {}: {}", identity.role_arn, error.message),
-                outcome_unknown: false,
-                ..error
+            let no_session = |mut error: DetailedError| {
+                error.0.error.message =
+                    format!("{NO_SESSION} of {}: {}", identity.role_arn, error.message);
+                (error.0.error.outcome_unknown, error.0.lacks_session) = (false, true);
+                error
             };
             let unreadable = |error: InputError| Status::not_found(error.to_string()).into();
             let form = &identity.form().map_err(unreadable).map_err(no_session)?;
@@ -162,9 +150,12 @@ async fn assume(port: &Port, form: Bytes) -> Result<Keys, Status> {
     let asked = RealEnv.boot_now();
     let reply = port.send(port.head(FORM)?, form).await?;
     let invalid = || Status::internal("the response has no valid session");
-    let Assumed { credentials } = serde_json::from_slice(&reply.body).map_err(|_| invalid())?;
-    let Issued { access_key_id: id, secret_access_key, session_token, expiration } = credentials;
-    let (secret, session_token) = (secret_access_key.into(), Some(session_token.into()));
+    let IssuedSession { mut credentials, .. } =
+        serde_json::from_slice(&reply.body).map_err(|_| invalid())?;
+    let [secret, token] = [&mut credentials.secret_access_key, &mut credentials.session_token]
+        .map(|it| std::mem::take(&mut it.0).into());
+    let (id, session_token, expiration) =
+        (credentials.access_key_id, Some(token), credentials.expiration.ok_or_else(invalid)?);
     let expires = OffsetDateTime::parse(&expiration, &Rfc3339).map_err(|_| invalid())?;
     // The lifetime is by the Region's clock, since this machine's may be wrong.
     let now = RealEnv.wall_now_ms() / 1000;

@@ -1,4 +1,4 @@
-//! Requests to the AWS port of one node, over HTTP/1.1. No redirect is followed, and no proxy used.
+//! Requests to the AWS port of one node, over HTTP/1.1. No redirect is followed.
 
 use std::net::IpAddr;
 use std::sync::Arc;
@@ -15,21 +15,23 @@ use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
 use keyward_model::limits::{ENCODING_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
+use keyward_outgoing::{Trust, is_untrusted, tls_error};
 use keyward_proto::rpc;
 use parking_lot::Mutex;
 use prost::Message;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
+use tokio_rustls::rustls::AlertDescription::{CertificateRequired, NoApplicationProtocol};
+use tokio_rustls::rustls::CertificateError::{BadSignature, UnknownIssuer};
+use tokio_rustls::rustls::InvalidMessage::InvalidContentType;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self, RootCertStore};
+use tokio_rustls::rustls::{self};
 use tonic::{Code, Status};
 
 use super::SessionConfigError;
 use crate::connection::{CONNECT_TIMEOUT, host_and_port};
+use crate::error::not_connected;
 
-/// How an error begins if the request was certainly not sent.
-pub(crate) const NOT_CONNECTED: &str = "no connection";
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 /// As in gRPC.
 pub(super) const MESSAGE_BYTES_MAX: usize = 4 << 20;
@@ -58,20 +60,9 @@ pub(super) struct Reply {
 
 /// Returns the TLS settings that trust only the authorities in `pem`.
 pub(super) fn connector(pem: &[u8]) -> Result<TlsConnector, SessionConfigError> {
-    let unusable = |error: rustls::Error| SessionConfigError::Authority(error.to_string());
     let authorities = Input::memory("authority", pem, Kind::PEM).and_then(|pem| pem.authorities());
     let authorities = authorities.map_err(|error| SessionConfigError::Authority(error.detail()))?;
-    let mut roots = RootCertStore::empty();
-    roots.add_parsable_certificates(authorities.into_iter().map(Into::into));
-    // As for gRPC, the program's own choice comes first.
-    let provider = rustls::crypto::CryptoProvider::get_default()
-        .cloned()
-        .unwrap_or_else(|| Arc::new(rustls::crypto::ring::default_provider()));
-    let mut config = rustls::ClientConfig::builder_with_provider(provider)
-        .with_safe_default_protocol_versions()
-        .map_err(unusable)?
-        .with_root_certificates(roots)
-        .with_no_client_auth();
+    let mut config = Trust::new(authorities).tls().with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
     Ok(Arc::new(config).into())
 }
@@ -142,14 +133,14 @@ impl Port {
             }
         }
         let connected = RealEnv.timeout(CONNECT_TIMEOUT, self.connect()).await;
-        connected
-            .unwrap_or_else(|| Err(std::io::ErrorKind::TimedOut.into()))
-            .map_err(|error| Status::unavailable(format!("{NOT_CONNECTED}: {}", cause(&error))))
+        connected.unwrap_or_else(|| Err(std::io::ErrorKind::TimedOut.into())).map_err(|error| {
+            not_connected(format!("no connection: {}", cause(&error)), is_untrusted(&error))
+        })
     }
 
     async fn connect(&self) -> std::io::Result<Sender> {
-        let stream = TcpStream::connect((self.address.0.as_str(), self.address.1)).await?;
-        stream.set_nodelay(true)?;
+        let stream =
+            keyward_outgoing::connect(&self.address.0, self.address.1, self.tls.is_some()).await?;
         match &self.tls {
             Some((connector, name)) => start(connector.connect(name.clone(), stream).await?).await,
             None if stream.peer_addr()?.ip().is_loopback() => start(stream).await,
@@ -204,17 +195,21 @@ pub(super) fn typed_status(detail: Vec<u8>) -> Status {
 /// Describes an error of a connection. The client adds to those that gRPC has too.
 fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     let text = describe(error);
-    let has = |patterns: &[&str]| patterns.iter().any(|pattern| text.contains(pattern));
-    if has(&["no application protocol", "certificate required"]) {
-        format!("this is a gRPC port: {WRONG_PORT}")
-    } else if has(&["invalid content type"]) {
-        format!("this port has no TLS: {WRONG_PORT}, with http:// if that has no TLS either")
-    } else if has(&["invalid HTTP version"]) {
-        format!("this port does not speak plain HTTP: {WRONG_PORT}, with https:// if that has TLS")
-    } else if has(&["unknown issuer", "bad signature"]) {
-        format!("the server's certificate was not issued by the given CA ({text})")
-    } else {
-        text
+    let is_no_http = error.downcast_ref().is_some_and(hyper::Error::is_parse);
+    match tls_error(error) {
+        Some(rustls::Error::AlertReceived(NoApplicationProtocol | CertificateRequired)) => {
+            format!("this is a gRPC port: {WRONG_PORT}")
+        }
+        Some(rustls::Error::InvalidMessage(InvalidContentType)) => {
+            format!("this port has no TLS: {WRONG_PORT}, with http:// if that has no TLS either")
+        }
+        Some(rustls::Error::InvalidCertificate(UnknownIssuer | BadSignature)) => {
+            format!("the server's certificate was not issued by the given CA ({text})")
+        }
+        _ if is_no_http => format!(
+            "this port does not speak plain HTTP: {WRONG_PORT}, with https:// if that has TLS"
+        ),
+        _ => text,
     }
 }
 

@@ -1,14 +1,15 @@
-//! Requests and responses of [actions](crate::actions). The constraints on parameters are those of
+//! Requests of [actions](crate::actions). The constraints on parameters are those of
 //! AWS's IAM and STS API references.
 
 use std::collections::BTreeMap;
 
 use keyward_model::{ErrorCode, KmsError};
 use ring::digest::{SHA256, digest};
-use serde_json::Value as Json;
+
 use zeroize::Zeroize;
 
 use crate::actions::Action;
+use crate::actions::parameters::{self as p, Flag, List, Number, Pairs, Single};
 use crate::member::{Member, Pattern, report, report_missing};
 
 /// The most parameters of a request: enough for a provider with 100 client ids and 50 tags.
@@ -187,6 +188,7 @@ fn lower_camel_case(name: &str) -> String {
 }
 
 /// The request of an action. Its values are wiped when it is dropped.
+#[derive(Clone)]
 pub struct ActionRequest {
     /// The action.
     pub action: &'static Action,
@@ -246,10 +248,10 @@ impl ActionRequest {
             })
             .collect();
         report_missing(
-            other_halves.iter().map(String::as_str).filter(|name| self.get(name).is_none()),
+            other_halves.iter().map(String::as_str).filter(|name| self.value(name).is_none()),
         )?;
         let (items_max, lists) = LISTS_MAX;
-        for list in lists.into_iter().filter(|list| self.list(list).count() > items_max) {
+        for list in lists.into_iter().filter(|list| self.items(list).count() > items_max) {
             violations.push(format!(
                 "Value at '{}' failed to satisfy constraint: Member must have length less than or \
                  equal to {items_max}",
@@ -290,22 +292,32 @@ impl ActionRequest {
         Ok(())
     }
 
+    fn value(&self, name: &str) -> Option<&str> {
+        self.parameters.get(name).map(String::as_str)
+    }
+
     /// Returns an optional parameter.
     #[must_use]
-    pub fn get(&self, name: &str) -> Option<&str> {
-        self.parameters.get(name).map(String::as_str)
+    pub fn get<P: p::Parameter<Single>>(&self, _: P) -> Option<&str> {
+        self.value(P::NAME)
     }
 
     /// Returns a parameter. Empty if it is absent.
     #[must_use]
-    pub fn text(&self, name: &str) -> &str {
-        self.get(name).unwrap_or_default()
+    pub fn text(&self, parameter: impl p::Parameter<Single>) -> &str {
+        self.get(parameter).unwrap_or_default()
     }
 
-    /// Returns an optional parameter that is a number.
+    /// Returns an optional number.
     #[must_use]
-    pub fn number(&self, name: &str) -> Option<u32> {
-        self.get(name)?.parse().ok()
+    pub fn number<P: p::Parameter<Number>>(&self, _: P) -> Option<u32> {
+        self.value(P::NAME)?.parse().ok()
+    }
+
+    /// Returns whether a flag is present and true.
+    #[must_use]
+    pub fn flag<P: p::Parameter<Flag>>(&self, _: P) -> bool {
+        self.value(P::NAME) == Some("true")
     }
 
     fn items<'a>(&'a self, list: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
@@ -314,14 +326,14 @@ impl ActionRequest {
     }
 
     /// Returns the items of a list, in no particular order.
-    pub fn list<'a>(&'a self, list: &'a str) -> impl Iterator<Item = &'a str> {
-        self.items(list).map(|(_, value)| value)
+    pub fn list<P: p::Parameter<List>>(&self, _: P) -> impl Iterator<Item = &str> {
+        self.items(P::NAME).map(|(_, value)| value)
     }
 
     /// Returns the items of a list whose items have a `Key` and a `Value`.
-    pub fn pairs<'a>(&'a self, list: &'a str) -> impl Iterator<Item = (&'a str, &'a str)> {
-        self.items(list).filter_map(|(name, key)| {
-            Some((key, self.get(&format!("{}.Value", name.strip_suffix(".Key")?))?))
+    pub fn pairs<P: p::Parameter<Pairs>>(&self, _: P) -> impl Iterator<Item = (&str, &str)> {
+        self.items(P::NAME).filter_map(|(name, key)| {
+            Some((key, self.value(&format!("{}.Value", name.strip_suffix(".Key")?))?))
         })
     }
 
@@ -353,24 +365,6 @@ impl ActionRequest {
 impl Drop for ActionRequest {
     fn drop(&mut self) {
         self.parameters.values_mut().for_each(Zeroize::zeroize);
-    }
-}
-
-/// The response to an action: an object with the members that AWS documents. A member that is null
-/// is absent. It can contain credentials, so its strings are wiped when it is dropped.
-pub struct ActionResponse(pub Json);
-
-impl Drop for ActionResponse {
-    fn drop(&mut self) {
-        fn wipe(value: &mut Json) {
-            match value {
-                Json::String(text) => text.zeroize(),
-                Json::Array(items) => items.iter_mut().for_each(wipe),
-                Json::Object(members) => members.values_mut().for_each(wipe),
-                _ => {}
-            }
-        }
-        wipe(&mut self.0);
     }
 }
 

@@ -4,12 +4,7 @@
 
 use std::time::Duration;
 
-use keyward_model::{ErrorCode, KmsError};
-
-// AWS has two errors for which there is no `ErrorCode`. Each is a `ValidationException` whose
-// message begins with one of these texts.
-const REQUEST_TIMEOUT: &str = "The body of the request did not arrive";
-const PACKED_POLICY_TOO_LARGE: &str = "Packed policy consumes";
+use keyward_model::{ErrorCode, KmsError, Reason};
 
 /// A service of AWS that Keyward provides. Keyward's own actions belong to IAM.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,26 +27,32 @@ pub struct AwsError {
 /// Creates the error for a request whose body has stalled. SDKs retry it.
 #[must_use]
 pub fn request_timeout(waited: Duration) -> KmsError {
-    KmsError::validation(format!("{REQUEST_TIMEOUT} within {} s: send it again.", waited.as_secs()))
+    KmsError::validation(format!(
+        "The body of the request did not arrive within {} s: send it again.",
+        waited.as_secs()
+    ))
+    .because(Reason::RequestTimeout)
 }
 
 /// Creates the error for a session policy that has too many characters.
 #[must_use]
 pub fn packed_policy_too_large(chars: usize, chars_max: usize) -> KmsError {
     KmsError::validation(format!(
-        "{PACKED_POLICY_TOO_LARGE} {}% of allotted space: a session can have a policy of at most \
+        "Packed policy consumes {}% of allotted space: a session can have a policy of at most \
          {chars_max} characters.",
         (chars * 100).div_ceil(chars_max)
     ))
+    .because(Reason::SessionTooLarge)
 }
 
 /// Creates the error for a session that is too large with all that its token adds.
 #[must_use]
 pub fn packed_session_too_large(percent: usize) -> KmsError {
     KmsError::validation(format!(
-        "{PACKED_POLICY_TOO_LARGE} {percent}% of allotted space: shorten the session policies, or \
+        "Packed policy consumes {percent}% of allotted space: shorten the session policies, or \
          the tags and claims of the token."
     ))
+    .because(Reason::SessionTooLarge)
 }
 
 /// Returns the name and the HTTP status that a caller of `service` gets for an error.
@@ -59,12 +60,12 @@ pub fn packed_session_too_large(percent: usize) -> KmsError {
 pub fn aws_error(service: AwsService, error: &KmsError) -> AwsError {
     use AwsService::{Iam, Kms, Sts};
     use ErrorCode as E;
-    let (code, begins) = (error.code, |text| error.message.starts_with(text));
+    let (code, reason) = (error.code, error.reason());
     let short = code.name().strip_suffix("Exception").unwrap_or(code.name());
     let (name, status) = match (service, code) {
-        (_, E::ValidationException) if begins(REQUEST_TIMEOUT) => ("RequestTimeout", 408),
+        (_, E::ValidationException) if reason == Reason::RequestTimeout => ("RequestTimeout", 408),
         (Kms, _) => (code.name(), code.http_status()),
-        (Sts, E::ValidationException) if begins(PACKED_POLICY_TOO_LARGE) => {
+        (Sts, E::ValidationException) if reason == Reason::SessionTooLarge => {
             ("PackedPolicyTooLarge", 400)
         }
         (Sts, E::ExpiredIdentityTokenException) => ("ExpiredTokenException", 400),

@@ -35,6 +35,7 @@ pub enum Rehearsal {
     LeavesTheNode,
     ContactsAStore,
     ContactsARegion,
+    ContactsAnIssuer,
 }
 
 /// The links over which a principal of another Region can call an operation.

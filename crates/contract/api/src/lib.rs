@@ -10,8 +10,8 @@
 //! * `operation.rs`: who may call an operation, and the key states that allow it.
 //! * `member.rs`: the constraints on the members of requests.
 //! * `json.rs`: AWS JSON 1.1.
-//! * `actions.rs`: one table of the actions of IAM and STS. `action_request.rs` has their requests
-//!   and responses.
+//! * `actions/`: the declarations of the actions of IAM and STS, and their typed requests.
+//!   `action_request.rs` has a request as a node gets it, and `responses/` what it returns.
 //! * `guards.rs`: what an RPC declares about approvals, rehearsals and links.
 //! * `request_review.rs`: what an approver sees of a request.
 //! * `error_names.rs`: the names of errors in KMS, IAM and STS.
@@ -26,8 +26,9 @@ mod json;
 mod member;
 mod operation;
 pub mod request_review;
+pub mod responses;
 
-pub use action_request::{ActionRequest, ActionResponse};
+pub use action_request::ActionRequest;
 pub use error_names::{
     AwsError, AwsService, aws_error, packed_policy_too_large, packed_session_too_large,
     request_timeout,
@@ -39,6 +40,7 @@ pub use messages::*;
 pub use operation::{
     Access, KeyName, Plane, QuotaPool, Rpc, WrongResponse, check_state, check_usage,
 };
+pub use responses::ActionResponse;
 
 /// Converts a time to the type that messages use.
 #[must_use]

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use keyward_model::{ErrorCode, KeyState, KeyUsage, KmsError};
+use keyward_model::{ErrorCode, KeyState, KeyUsage, KmsError, Reason};
 
 use crate::generated::{Operation, rpc_at};
 use crate::guards::{Approval, Reach, Rehearsal};
@@ -163,7 +163,14 @@ pub fn check_state(operation: Operation, state: KeyState, key_arn: &str) -> Resu
             (ErrorCode::KMSInvalidStateException, "is updating.")
         }
     };
-    Err(KmsError::new(code, format!("{key_arn} {problem}")))
+    let reason = match state {
+        _ if operation == Operation::CancelKeyDeletion => Reason::Plain,
+        KeyState::PendingDeletion | KeyState::PendingReplicaDeletion => Reason::PendingDeletion,
+        KeyState::PendingImport => Reason::PendingImport,
+        KeyState::Unavailable => Reason::StoreDisconnected,
+        _ => Reason::Plain,
+    };
+    Err(KmsError::new(code, format!("{key_arn} {problem}")).because(reason))
 }
 
 #[cfg(test)]

@@ -3,7 +3,7 @@
 use serde::{Deserialize, Serialize};
 
 /// Each kind of request has its own member. Other requests have none.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RequestReview {
     /// For a change in IAM, and for the policy of a new key.
@@ -55,7 +55,7 @@ impl Place {
 }
 
 /// A likely mistake in a policy.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Warning {
     /// The name of the check.
@@ -64,6 +64,9 @@ pub struct Warning {
     pub resource: String,
     /// The mistake, and its fix.
     pub message: String,
+    /// The parts of a message that begins with a place.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<keyward_model::ground::Spot>,
 }
 
 /// Somebody whom a new policy concerns.
@@ -104,7 +107,7 @@ impl Effect {
 }
 
 /// What depends on a key.
-#[derive(Debug, Default, Serialize, Deserialize)]
+#[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct DeletionReview {
     /// Such as `SYMMETRIC_DEFAULT`.
@@ -124,5 +127,5 @@ pub struct DeletionReview {
     /// Whether it is the primary of a multi-Region key.
     pub is_primary: bool,
     /// Those who have used it in the last 90 days, as `keyward:ListKeyAccess` returns them.
-    pub users: serde_json::Value,
+    pub users: crate::responses::KeyAccess,
 }

@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::Reason;
 use crate::schema::LaterVariant;
 use crate::text::Text;
 
@@ -372,7 +373,7 @@ impl fmt::Display for ErrorCode {
 }
 
 /// An error of the key service, as every API returns it.
-#[derive(Clone, PartialEq, Eq, Debug, Serialize, Deserialize)]
+#[derive(Clone, Eq, Debug, Serialize, Deserialize)]
 pub struct KmsError {
     /// The AWS error name.
     pub code: ErrorCode,
@@ -382,6 +383,20 @@ pub struct KmsError {
     pub outcome_unknown: bool,
     /// The exceeded quota, if the error is a ThrottlingException because of a quota.
     pub throttle: Option<Arc<Throttle>>,
+    /// The stored form has no reason, so read it with [`Self::reason`].
+    #[serde(skip)]
+    pub reason: Reason,
+    /// What the reason is about.
+    #[serde(skip)]
+    pub subject: Option<Arc<Text>>,
+}
+
+/// Compares what is stored.
+impl PartialEq for KmsError {
+    fn eq(&self, other: &Self) -> bool {
+        (self.code, &self.message, self.outcome_unknown, &self.throttle)
+            == (other.code, &other.message, other.outcome_unknown, &other.throttle)
+    }
 }
 
 /// The quota that throttled a call.
@@ -428,7 +443,35 @@ impl KmsError {
 
     /// Creates an error with a message.
     pub fn new(code: ErrorCode, message: impl Into<Text>) -> Self {
-        Self { code, message: message.into(), outcome_unknown: false, throttle: None }
+        Self {
+            code,
+            message: message.into(),
+            outcome_unknown: false,
+            throttle: None,
+            reason: Reason::Plain,
+            subject: None,
+        }
+    }
+
+    /// Sets the reason.
+    #[must_use]
+    pub fn because(self, reason: Reason) -> Self {
+        Self { reason, ..self }
+    }
+
+    /// Sets a reason that has a subject.
+    #[must_use]
+    pub fn about(self, reason: Reason, subject: impl ToString) -> Self {
+        Self { reason, subject: Some(Arc::new(subject.to_string().into())), ..self }
+    }
+
+    /// Returns the reason, also of an error that was stored or has come from another node.
+    #[must_use]
+    pub fn reason(&self) -> Reason {
+        match self.reason {
+            Reason::Unstated => crate::stored_texts::reason(self.code.name(), &self.message).0,
+            reason => reason,
+        }
     }
 
     /// Creates a `ValidationException`. `detail` should follow AWS's wording.
@@ -458,12 +501,7 @@ impl KmsError {
     /// call may have taken effect.
     #[must_use]
     pub fn unknown_outcome(message: impl Into<Text>) -> Self {
-        Self {
-            code: ErrorCode::DependencyTimeoutException,
-            message: message.into(),
-            outcome_unknown: true,
-            throttle: None,
-        }
+        Self { outcome_unknown: true, ..Self::new(ErrorCode::DependencyTimeoutException, message) }
     }
 
     /// Creates the result of a call that must get no response: its protocol closes the connection.
@@ -485,6 +523,8 @@ impl KmsError {
         Self {
             code: ErrorCode::InvalidCiphertextException,
             message: Text::Static(""),
+            reason: Reason::Plain,
+            subject: None,
             outcome_unknown: false,
             throttle: None,
         }

@@ -9,6 +9,8 @@
 //! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
 //! * `key_store.rs`: the ids, types and connection states of custom key stores.
 //! * `error.rs`: AWS's error names, and Keyward's messages.
+//! * `reason.rs` and `ground.rs`: the typed reasons of errors, and of findings about policies.
+//! * `stored_texts.rs`: recovers both from the sentences of records and earlier nodes.
 //! * `digits.rs`: bytes as hexadecimal digits.
 //! * `causes.rs`: the text of an error and its causes.
 //! * `limits.rs`: the limits and defaults of calls and of stored objects.
@@ -23,13 +25,16 @@ mod error;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+pub mod ground;
 mod ids;
 mod key_state;
 mod key_store;
 mod key_type;
 pub mod limits;
 mod old_names;
+mod reason;
 pub mod schema;
+pub mod stored_texts;
 mod text;
 mod version;
 pub mod well_known;
@@ -50,5 +55,6 @@ pub use key_type::{
     Algorithm, KeyFamily, KeySpec, KeyType, KeyUsage, MessageType, Origin, WrappingAlgorithm,
 };
 pub use old_names::RENAMED_RPCS;
+pub use reason::Reason;
 pub use text::Text;
 pub use version::RegionVersion;

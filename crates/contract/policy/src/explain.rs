@@ -5,6 +5,7 @@ mod statements;
 
 use std::sync::{Arc, LazyLock};
 
+use keyward_model::ground::{Ground, Part};
 use serde::{Deserialize, Serialize};
 
 use crate::evaluate::{Evaluation, Permission, visit_policies};
@@ -41,12 +42,38 @@ pub struct Finding {
     pub side: Side,
     /// At most 500 bytes of English.
     pub text: String,
+    /// The same, for programs.
+    pub ground: Ground,
 }
 
 impl Finding {
+    /// Returns a finding that is only for people.
+    #[must_use]
+    pub fn plain(side: Side, text: String) -> Self {
+        Self { side, text, ground: Ground::default() }
+    }
+
+    /// Returns the same finding about other actions.
+    #[must_use]
+    pub fn for_actions(mut self, actions: String) -> Self {
+        self.ground.actions = actions;
+        Self {
+            text: self.ground.sentence().map_or(self.text, |it| shorten(&it, FINDING_BYTES_MAX)),
+            ..self
+        }
+    }
+
+    fn of(policy_type: PolicyType, ground: Ground) -> Self {
+        let finding = Self::new(policy_type, &ground.sentence().unwrap_or_default());
+        Self {
+            ground: Ground { detail: shorten(&ground.detail, FINDING_BYTES_MAX), ..ground },
+            ..finding
+        }
+    }
+
     fn new(policy_type: PolicyType, text: &str) -> Self {
         let side = if policy_type == PolicyType::Resource { Side::Resource } else { Side::Caller };
-        Self { side, text: shorten(text, FINDING_BYTES_MAX) }
+        Self::plain(side, shorten(text, FINDING_BYTES_MAX))
     }
 }
 
@@ -196,7 +223,12 @@ impl<'a, 'r> Explainer<'a, 'r> {
             self.action,
             self.caller()
         );
-        Finding::new(policy_type, &text)
+        let part = match policy_type {
+            PolicyType::Resource => Part::NoResourceAllow,
+            PolicyType::Identity => Part::NoIdentityAllow,
+            PolicyType::Boundary | PolicyType::Session => Part::Other,
+        };
+        Finding { ground: part.into(), ..Finding::new(policy_type, &text) }
     }
 
     fn remedy(&self, denial: Denial, mut next: Option<Denial>) -> Finding {

@@ -7,6 +7,7 @@ use crate::policy::Statement;
 use crate::text::{excerpt, strip_prefix_ignore_case};
 use crate::trust::{literal_wildcard, other_issuer};
 use crate::{Budget, ConditionKey, Policy};
+use keyward_model::ground::{Label, Spot};
 
 /// A likely mistake in a policy.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -15,6 +16,8 @@ pub struct Warning {
     pub rule: &'static str,
     /// The statement, the problem, and the fix.
     pub message: String,
+    /// The same, in parts.
+    pub at: Option<Spot>,
 }
 
 impl Policy {
@@ -40,7 +43,15 @@ impl Policy {
                 ("unknown-action", unknown_action(statement, kms_actions)),
             ];
             warnings.extend(problems.into_iter().filter_map(|(rule, problem)| {
-                Some(Warning { rule, message: format!("{}: {}", statement.label, problem?) })
+                let problem = problem?;
+                let message = format!("{}: {problem}", statement.label);
+                let at = match Label::parse(&statement.label) {
+                    Some(Label::Statement { number, line, .. }) => {
+                        Some(Spot { statement: Some(number), line, problem })
+                    }
+                    _ => None,
+                };
+                Some(Warning { rule, message, at })
             }));
         }
         warnings

@@ -4,6 +4,7 @@ mod condition;
 mod json;
 mod pattern;
 
+use keyward_model::ground::{Label, PolicyName};
 use std::collections::BTreeSet;
 
 use self::json::{Json, Member, Node};
@@ -151,12 +152,11 @@ impl Parser<'_> {
             (Some(member), _) => self.resources(&member.value, not_resource.is_some())?,
         };
         let conditions = condition.map_or(Ok(Vec::new()), |block| self.conditions(&block.value))?;
-        let sid = match sid.map_or(Ok(""), |sid| self.sid(&sid.value))? {
-            "" => String::new(),
-            sid => format!(" (Sid {})", shorten(sid, LABEL_SID_BYTES_MAX)),
-        };
-        let (number, line) = (self.statement_count, node.position.line);
-        let label = format!("{}, statement {number}{sid}, line {line}", self.name).into();
+        let sid = &shorten(sid.map_or(Ok(""), |sid| self.sid(&sid.value))?, LABEL_SID_BYTES_MAX);
+        let (number, line) = (self.statement_count, node.position.line as usize);
+        let label = Label::Statement { policy: PolicyName::Other(self.name), number, sid, line }
+            .to_string()
+            .into();
         let is_public = is_allow
             && principals.as_ref().is_some_and(|all| all.has_everyone != all.is_negated)
             && !conditions.iter().any(|one| {

@@ -5,16 +5,14 @@
 //!
 //! This crate does no I/O and reads no clock.
 
-mod gap;
 mod hour;
 pub mod prices;
 mod report;
-pub mod review;
 mod series;
 
-pub use gap::{Gap, GapKind, time_text};
 pub use hour::Hour;
-pub use report::{Figures, Grouping, Query, Report, ReportBuilder, Row};
+pub use keyward_api::responses::{Figures, Gap, GapKind, Report, Row, time_text};
+pub use report::{Grouping, Query, ReportBuilder};
 pub use series::{Cache, Counts, KeyLifetime, OwnedKey, Series};
 
 /// The number of calendar months before the current one whose totals are kept.

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use keyward_api::responses::{Figures, Report, Row};
 use keyward_model::{AccountId, KeyId, PrincipalArn, Region, key_arn};
 use serde::{Deserialize, Serialize};
 
@@ -49,90 +50,22 @@ pub struct Query {
     pub after: String,
 }
 
-/// The figures of a row. Costs and savings are in US dollars.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Figures {
-    /// Calls with any outcome.
-    pub calls: u64,
-    /// Calls that a policy denied.
-    pub denied: u64,
-    /// Calls that were throttled.
-    pub throttled: u64,
-    /// Calls with any other error.
-    pub failed: u64,
-    /// Customer managed keys, each weighted by the number of months for which it existed.
-    pub key_months: f64,
-    /// The cost of these keys and their rotations.
-    pub key_cost: f64,
-    /// The cost of all calls except throttled ones.
-    pub request_cost: f64,
-    /// The sum of both costs, before the free tier.
-    pub cost: f64,
-    /// The most calls that S3 Bucket Keys would avoid.
-    pub bucket_key_saved_calls: u64,
-    /// The cost of those calls.
-    pub bucket_key_savings: f64,
-    /// The most calls that caches of data keys would avoid.
-    pub caching_saved_calls: u64,
-    /// The cost of those calls.
-    pub caching_savings: f64,
-}
-
-impl Figures {
-    /// Computes the derived figures, and rounds.
-    fn finish(self) -> Self {
-        Self {
-            key_months: round(self.key_months),
-            key_cost: round(self.key_cost),
-            request_cost: round(self.request_cost),
-            cost: round(self.key_cost + self.request_cost),
-            bucket_key_savings: round(RequestKind::Standard.price(self.bucket_key_saved_calls)),
-            caching_savings: round(RequestKind::Standard.price(self.caching_saved_calls)),
-            ..self
-        }
+/// Computes the derived figures, and rounds.
+fn finished(sums: Figures) -> Figures {
+    Figures {
+        key_months: round(sums.key_months),
+        key_cost: round(sums.key_cost),
+        request_cost: round(sums.request_cost),
+        cost: round(sums.key_cost + sums.request_cost),
+        bucket_key_savings: round(RequestKind::Standard.price(sums.bucket_key_saved_calls)),
+        caching_savings: round(RequestKind::Standard.price(sums.caching_saved_calls)),
+        ..sums
     }
 }
 
 /// Rounds to six decimals, which the price of a single request has.
 fn round(value: f64) -> f64 {
     (value * 1e6).round() / 1e6
-}
-
-/// A row of a report.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Row {
-    /// The value of the property that the report is grouped by.
-    pub name: String,
-    /// The figures.
-    #[serde(flatten)]
-    pub figures: Figures,
-}
-
-/// A page of a report.
-#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Report {
-    /// The Region.
-    pub region: Region,
-    /// The start of the period, in RFC 3339.
-    pub since: String,
-    /// The end of the period, which it does not include.
-    pub until: String,
-    /// Where and when the prices applied.
-    pub prices_as_of: String,
-    /// The rows, by name.
-    pub rows: Vec<Row>,
-    /// Whether further pages follow.
-    pub is_truncated: bool,
-    /// The sum of the rows on all pages.
-    pub total: Figures,
-    /// The dollars that AWS's free tier would cover, if the accounts had made no other calls in the
-    /// months of the period.
-    pub free_tier: f64,
-    /// The calls in the period whose principal and key were not stored. They may belong to any row.
-    pub calls_without_details: u64,
 }
 
 /// Adds up a page of a report. Its memory does not grow with the number of rows.
@@ -310,10 +243,13 @@ impl ReportBuilder {
             rows: self
                 .rows
                 .into_iter()
-                .map(|(name, figures)| Row { name, figures: figures.finish() })
+                .map(|(name, figures)| Row { name, alias: None, figures: finished(figures) })
                 .collect(),
             is_truncated: self.is_truncated,
-            total: self.total.finish(),
+            total: finished(self.total),
+            marker: None,
+            not_covered: None,
+            missing_nodes: Vec::new(),
             free_tier: round(RequestKind::Standard.price(free.sum())),
             calls_without_details: self.calls_without_details,
         }

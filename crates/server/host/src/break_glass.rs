@@ -5,13 +5,16 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, value_parser};
-use keyward_commands::access::{Actions, Request, items, text};
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{Closing, Seal};
+use keyward_commands::access::{Actions, Request};
+use keyward_commands::{members, print_members};
 use keyward_model::AccountId;
 use keyward_terminal::output::{
     Format, check_secret_output, errln, outln, print_done, print_json, print_list,
 };
 use keyward_terminal::{ConnectArgs, Failure, NewFile};
-use serde_json::{Value, json};
+use serde_json::json;
 use zeroize::Zeroizing;
 
 use crate::shares;
@@ -90,9 +93,9 @@ impl BreakGlassCommand {
         match self {
             Self::Seal { shares: Some(shares), out: Some(out), threshold, valid, .. } => {
                 let digest = prepare_shares(&out, shares, threshold)?;
-                let request = Request::new("SealBreakGlass")
-                    .with("SecretSha256", &digest)
-                    .optional("DurationSeconds", valid);
+                let request = Request::new(calls::SealBreakGlass)
+                    .with(p::SecretSha256, &digest)
+                    .optional(p::DurationSeconds, valid);
                 actions.call(request).await?;
                 let pending = out.join(PENDING_FILE);
                 fs::remove_file(&pending).map_err(|e| {
@@ -115,10 +118,10 @@ impl BreakGlassCommand {
                     let is_arn = keeper.starts_with("arn:");
                     arns.push(actions.arn(kind, if is_arn { keeper } else { name }).await?);
                 }
-                let request = Request::new("SealBreakGlass")
-                    .list("Keepers", &arns)
-                    .optional("Threshold", Some(threshold))
-                    .optional("DurationSeconds", valid);
+                let request = Request::new(calls::SealBreakGlass)
+                    .list(p::Keepers, &arns)
+                    .optional(p::Threshold, Some(threshold))
+                    .optional(p::DurationSeconds, valid);
                 let done = format!(
                     "sealed: any {threshold} of the {} keepers open break-glass",
                     arns.len()
@@ -127,9 +130,9 @@ impl BreakGlassCommand {
             }
             Self::Open { files, reason } => open(&actions, &files, &reason).await,
             Self::Close => {
-                let closed = actions.call(Request::new("CloseBreakGlass")).await?;
+                let closed = actions.call(Request::new(calls::CloseBreakGlass)).await?;
                 if actions.format == Format::Json {
-                    print_json(closed);
+                    print_json(json!(closed));
                 } else {
                     outln!("closed. For the next emergency, run `keyward break-glass seal`");
                     print_changes(&closed);
@@ -142,51 +145,57 @@ impl BreakGlassCommand {
 }
 
 async fn open(actions: &Actions, files: &[PathBuf], reason: &str) -> Result<(), Failure> {
-    let mut request = Request::new("OpenBreakGlass").with("Reason", reason);
+    let mut request = Request::new(calls::OpenBreakGlass).with(p::Reason, reason);
     if !files.is_empty() {
-        request = request.with("Secret", &shares::combine(files)?);
+        request = request.with(p::Secret, shares::combine(files)?.as_str());
     }
     check_secret_output()?;
     let response = actions.call(request).await?;
-    if response["Credentials"].is_object() {
+    if let Some(credentials) = &response.credentials {
         let if_lost = "the credentials are lost: close break-glass, and seal it again";
-        return actions.print_session(&response, if_lost);
+        return actions.print_session(response.arn, credentials, if_lost);
     }
     match actions.format {
-        Format::Json => print_json(response),
+        Format::Json => print_json(json!(response)),
         Format::Table => outln!(
             "not open yet: {} of the keepers have asked, and {} separate people are needed. Keepers \
              whose certificates one person could hold count once. Others must run `keyward break-glass open` before {}",
-            items(&response["Consents"]).len(),
-            response["Threshold"],
-            text(&response["ConsentExpiration"])
+            response.consents.unwrap_or_default().len(),
+            response.threshold.unwrap_or_default(),
+            response.consent_expiration.as_deref().unwrap_or_default()
         ),
     }
     Ok(())
 }
 
 async fn status(actions: &Actions) -> Result<(), Failure> {
-    let seals = actions.list(Request::new("ListBreakGlass"), "Accounts").await?;
+    let seals = actions.call(Request::new(calls::ListBreakGlass)).await?.accounts;
     if actions.format == Format::Json {
         print_json(json!({"Accounts": seals}));
     } else {
         let columns = ["Account", "Status", "OpenedBy", "Reason", "Expiration", "Threshold"];
-        print_list(Format::Table, "Accounts", &columns, &rows(&seals, &columns));
-        for seal in items(&seals) {
-            for (member, title) in [("Keepers", "keepers"), ("Consents", "have asked to open it")] {
-                let names: Vec<_> = items(&seal[member]).iter().map(text).collect();
+        let row = |seal: &Seal| {
+            let rest = members!(seal, status, opened_by, reason, expiration, threshold)
+                .map(|(_, value)| value);
+            [json!(seal.changed.account)].into_iter().chain(rest).collect()
+        };
+        print_list(Format::Table, "Accounts", &columns, &Vec::from_iter(seals.iter().map(row)));
+        for seal in &seals {
+            for (names, title) in
+                [(&seal.keepers, "keepers"), (&seal.consents, "have asked to open it")]
+            {
                 if !names.is_empty() {
-                    outln!("{} {title}: {}", text(&seal["Account"]), names.join(", "));
+                    outln!("{} {title}: {}", seal.changed.account, names.join(", "));
                 }
             }
-            print_changes(seal);
+            print_changes(&seal.changed);
         }
     }
-    for seal in items(&seals).iter().filter(|seal| seal["Status"] == "Sealed") {
-        let what = format!("break-glass of account {}", text(&seal["Account"]));
-        if items(&seal["Keepers"]).is_empty() {
+    for seal in seals.iter().filter(|seal| seal.status == "Sealed") {
+        let what = format!("break-glass of account {}", seal.changed.account);
+        if seal.keepers.is_empty() {
             warn_about_shares(&what);
-        } else if seal["HasEnoughKeepers"] == false {
+        } else if seal.has_enough_keepers == Some(false) {
             errln!(
                 "warning: {what} cannot be opened: too few keepers are enabled and separate people. \
                  Give each a certificate for a key of their own, or seal it again"
@@ -196,22 +205,24 @@ async fn status(actions: &Actions) -> Result<(), Failure> {
     Ok(())
 }
 
-fn rows(objects: &Value, columns: &[&str]) -> Vec<Vec<Value>> {
-    let row = |object: &Value| columns.iter().map(|column| object[column].clone()).collect();
-    items(objects).iter().map(row).collect()
-}
-
-fn print_changes(opening: &Value) {
-    let columns = ["Time", "Caller", "Operation", "Resource", "Details"];
-    let rows = rows(&opening["Changes"], &columns);
-    if !rows.is_empty() {
+fn print_changes(opening: &Closing) {
+    if !opening.changes.is_empty() {
         outln!(
             "\nChanges in {}. Its access keys end with break-glass; all else stays:",
-            text(&opening["Account"])
+            opening.account.as_str()
         );
-        print_list(Format::Table, "Changes", &columns, &rows);
+        print_members!(
+            Format::Table,
+            "Changes",
+            opening.changes,
+            time,
+            caller,
+            operation,
+            resource,
+            details
+        );
     }
-    if let Some(more @ 1..) = opening["UnlistedChanges"].as_u64() {
+    if let more @ 1.. = opening.unlisted_changes {
         outln!("and {more} more: see `keyward audit query`");
     }
 }

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use keyward_authority::fingerprint;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
@@ -45,9 +45,7 @@ pub async fn current_authority(
             .next("pass --out a new file, or one that holds only certificates"));
     }
     let request = v1::GetCaCertificateRequest {};
-    let response = client
-        .operator(Retry::Safe, request, |mut c, r| async move { c.get_ca_certificate(r).await })
-        .await?;
+    let response = client.call(request).await?;
     let text = pem::encode("CERTIFICATE", &response.ca_certificate);
     let fingerprint = ("Fingerprint", json!(hex::encode(fingerprint(&response.ca_certificate))));
     match (out, format) {

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use clap::Subcommand;
 use keyward_authority::CERTIFICATE_BACKDATED_MS;
-use keyward_client::{Client, ClientConfig, Retry};
+use keyward_client::{Client, ClientConfig};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
@@ -77,8 +77,7 @@ pub async fn certificate(
 /// Returns the certificate of the Region's current authority, DER.
 pub(crate) async fn current_authority(client: &Client) -> Result<Vec<u8>, Failure> {
     let request = v1::GetCaCertificateRequest {};
-    let call = client
-        .operator(Retry::Safe, request, |mut c, r| async move { c.get_ca_certificate(r).await });
+    let call = client.call(request);
     Ok(call.await?.ca_certificate)
 }
 
@@ -164,9 +163,7 @@ async fn renew(
     let certificate = AtomicFile::open(path).map_err(|e| {
         cannot_write(path, &e).next("run the command as a user who may write to that directory")
     })?;
-    let renewed = Client::new(&config)?
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.renew_certificate(r).await })
-        .await?;
+    let renewed = Client::new(&config)?.call(request).await?;
     let text = pem::encode("CERTIFICATE", &renewed.certificate);
     certificate
         .write(&Zeroizing::new([text.as_bytes(), &kept_key].concat()))

@@ -3,7 +3,6 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use keyward_client::Retry;
 use keyward_commands::cluster_health::{
     Health, Verdict, fetch_status, judge_from_here, status_to_judge,
 };
@@ -177,20 +176,12 @@ pub async fn cluster(
         }
         ClusterCommand::Add { node, address, learner } => {
             let request = v1::AddNodeRequest { node_id: node, address, learner };
-            operator()?
-                .operator(Retry::IfUnsent, request, |mut c, r| async move { c.add_node(r).await })
-                .await?;
+            operator()?.call(request).await?;
             print_done(format, &format!("node {node} was added"));
         }
         ClusterCommand::Retire { node } => {
             let request = v1::RetireNodeRequest { node_id: node };
-            operator()?
-                .operator(
-                    Retry::IfUnsent,
-                    request,
-                    |mut c, r| async move { c.retire_node(r).await },
-                )
-                .await?;
+            operator()?.call(request).await?;
             print_done(
                 format,
                 &format!(
@@ -200,13 +191,7 @@ pub async fn cluster(
         }
         ClusterCommand::Remove { node } => {
             let request = v1::RemoveNodeRequest { node_id: node };
-            operator()?
-                .operator(
-                    Retry::IfUnsent,
-                    request,
-                    |mut c, r| async move { c.remove_node(r).await },
-                )
-                .await?;
+            operator()?.call(request).await?;
             match format {
                 Format::Table => outln!("node {node} was removed\n\n{}", AFTER_REMOVAL.join("\n")),
                 Format::Json => print_json(json!({ "Advice": AFTER_REMOVAL.join(" ") })),
@@ -214,27 +199,17 @@ pub async fn cluster(
         }
         ClusterCommand::Transfer { to } => {
             let request = v1::TransferLeadershipRequest { to };
-            let response = operator()?
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.transfer_leadership(r).await
-                })
-                .await?;
+            let response = operator()?.call(request).await?;
             print_done(format, &format!("node {} leads", response.leader_id));
         }
         ClusterCommand::ResetTime => {
             let request = v1::ResetTimeRequest {};
-            let response = operator()?
-                .operator(Retry::IfUnsent, request, |mut c, r| async move { c.reset_time(r).await })
-                .await?;
+            let response = operator()?.call(request).await?;
             print_fields(format, &[("SetBackSeconds", json!(response.milliseconds / 1000))]);
         }
         ClusterCommand::RotateDomainKey => {
             let request = v1::RotateDomainKeyRequest {};
-            let response = operator()?
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.rotate_domain_key(r).await
-                })
-                .await?;
+            let response = operator()?.call(request).await?;
             print_fields(format, &[("DomainKeyId", json!(response.domain_key_id))]);
         }
     }

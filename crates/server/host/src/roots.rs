@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_hsm::Sharing;
 use keyward_input::{Input, Kind};
 use keyward_node::RootSpec;
@@ -99,9 +99,7 @@ were taken.")]
 
 async fn roots(client: &Client) -> Result<v1::ListRootsResponse, Failure> {
     let request = v1::ListRootsRequest {};
-    Ok(client
-        .operator(Retry::Safe, request, |mut c, r| async move { c.list_roots(r).await })
-        .await?)
+    Ok(client.call(request).await?)
 }
 
 fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
@@ -151,9 +149,7 @@ async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, F
     };
     let spec = toml::to_string(&spec).map_err(|e| Failure::new(e.to_string()))?;
     let request = v1::AddRootRequest { node_id: node, spec, keepers };
-    let added = client
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.add_root(r).await })
-        .await?;
+    let added = client.call(request).await?;
     // The root was added, even if this call fails.
     for root in roots(client).await.unwrap_or_default().roots {
         if root.root_id == added.root_id && !root.reason.is_empty() {
@@ -165,9 +161,7 @@ async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, F
 
 async fn remove(client: &Client, node: u64, root: String) -> Result<(), Failure> {
     let request = v1::RemoveRootRequest { node_id: node, root_id: root };
-    client
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.remove_root(r).await })
-        .await?;
+    client.call(request).await?;
     // Only a removal can close a cycle. It has succeeded, even if this call fails.
     if let Ok(listed) = roots(client).await {
         warn_of_cycle(&listed);
@@ -232,9 +226,7 @@ pub async fn root(
             let client = connect.operator()?;
             check_secret_output()?;
             let request = v1::TakeShareRequest { node_id: node, root_id: root };
-            let share = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move { c.take_share(r).await })
-                .await?;
+            let share = client.call(request).await?;
             let fields = [
                 ("Share", json!(share.share)),
                 ("Number", json!(share.index)),
@@ -258,18 +250,15 @@ pub async fn root(
             let share = found.as_ref().map(|share| String::from_utf8_lossy(share.expose()));
             let share = share.unwrap_or_default().into_owned();
             let request = v1::SubmitShareRequest { node_id: node, root_id: root, share };
-            let progress =
-                client
-                    .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                        c.submit_share(r).await
-                    })
-                    .await
-                    .map_err(|error| match found {
-                        Err(why) if error.message.contains("invalid share") => {
-                            Failure::from(error).with_message_of(&why)
-                        }
-                        _ => error.into(),
-                    })?;
+            let progress = client.call(request).await.map_err(|error| match found {
+                Err(why)
+                    if error.code.as_deref()
+                        == Some(keyward_model::ErrorCode::KMSInvalidStateException.name()) =>
+                {
+                    Failure::from(error).with_message_of(&why)
+                }
+                _ => error.into(),
+            })?;
             if progress.given >= progress.needed {
                 print_done(format, "the root is open");
             } else {

@@ -139,12 +139,14 @@ pub(crate) fn error(service: Service, error: &KmsError, request_id: &str) -> Str
 
 #[cfg(test)]
 mod tests {
+    use keyward_api::actions::parameters as p;
+
     use super::*;
 
     #[test]
     fn a_form_names_one_action_of_its_service() {
         let request = decode(Service::Iam, b"UserName=a%2Bb+c&Action=GetUser&Version=1").unwrap();
-        assert_eq!((request.action.name(), request.text("UserName")), ("GetUser", "a+b c"));
+        assert_eq!((request.action.name(), request.text(p::UserName)), ("GetUser", "a+b c"));
         for body in
             ["", "Action=AssumeRole", "Action=GetUser&Action=GetUser", "Action=GetUser&A=%ff"]
         {
@@ -178,7 +180,7 @@ mod tests {
                 }
                 let again = [Service::Sts, Service::Iam].map(|one| decode(one, form.as_bytes()));
                 assert!(again.iter().flatten().any(|again| again.parameters == request.parameters));
-                drop((request.public_parameters(), request.pairs("Tags").count()));
+                drop((request.public_parameters(), request.pairs(p::Tags).count()));
                 request.validate()
             });
             let Err(rejection) = checked else { return true };

@@ -21,7 +21,7 @@ use keyward_audit::{ConnectionInfo, Value};
 use keyward_connection::{ConnectionLimits, IdentityLimits, Proxies, Reservation, Resource};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
-use keyward_model::{ErrorCode, KmsError, Region, uuid_digits};
+use keyward_model::{ErrorCode, KmsError, Reason, Region, uuid_digits};
 use keyward_service::{
     Call, Caller, EventSource, Kms, Pipeline, RejectedRequest, SecretBody, SigningKey, Trace,
 };
@@ -389,6 +389,7 @@ impl Client {
             .ok_or_else(|| {
                 let message = "The security token included in the request is invalid.";
                 KmsError::new(ErrorCode::UnrecognizedClientException, message)
+                    .because(Reason::UnknownAccessKey)
             })?;
         let verifying_region = match (&access_key.secret, service, &self.forwarded_by) {
             (None, Service::Iam, None) => access_key.home.clone(),

@@ -8,7 +8,7 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName};
 use keyward_api::AwsService;
-use keyward_model::{ErrorCode, KmsError, Region, Text, Timestamp};
+use keyward_model::{ErrorCode, KmsError, Reason, Region, Text, Timestamp};
 use keyward_sigv4::{
     Authorization, Credential, ParseError, Query, SigningKey, TERMINATOR, basic_date,
     canonical_query, canonical_request, find_parameters, parse_query, sha256_digits,
@@ -173,14 +173,16 @@ impl<'a> SignedRequest<'a> {
                 "Signature expired: {date} is now earlier than {} ({} - {minutes} min.)",
                 basic_date(earliest),
                 basic_date(now)
-            )));
+            ))
+            .because(Reason::SignatureTime));
         }
         if self.authorization.seconds > latest {
             return Err(mismatch(format!(
                 "Signature not yet current: {date} is still later than {} ({} + {minutes} min.)",
                 basic_date(latest),
                 basic_date(now)
-            )));
+            ))
+            .because(Reason::SignatureTime));
         }
         // AWS names all errors of the scope at once.
         let errors = [

@@ -16,7 +16,7 @@ use keyward_api::{Access, Rpc};
 use keyward_env::{Env, LogLimit, RealEnv};
 use keyward_listener::{InPlace, StopSignal, rarely};
 use keyward_model::limits::REJECTED_CALLS_PER_CONNECTION_MAX;
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, Reason};
 use keyward_raft::Node;
 use keyward_service::Kms;
 use tokio::sync::Notify;
@@ -275,7 +275,8 @@ impl RequestRouter {
             }
             None => {
                 let message = format!("there is no method {path}");
-                return Err(KmsError::new(ErrorCode::UnsupportedOperationException, message));
+                return Err(KmsError::new(ErrorCode::UnsupportedOperationException, message)
+                    .because(Reason::UnknownMethod));
             }
         };
         if let Some(rpc) = rpc {

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use keyward_audit::{AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
 use keyward_env::{Env, LogLimit};
-use keyward_model::{ErrorCode, KmsError, Region, Timestamp};
+use keyward_model::{ErrorCode, KmsError, Reason, Region, Timestamp};
 
 use budgets::{RecordBudget, Spending};
 use unreported::Unreported;
@@ -35,11 +35,14 @@ impl Trace {
     /// Adds the request id to the message of a denial, for `keyward explain`.
     pub(crate) fn add_id_to_denial(&self, error: KmsError) -> KmsError {
         match error.code {
-            ErrorCode::AccessDeniedException => KmsError::access_denied(format!(
-                "{} (request id {})",
-                error.message,
-                uuid(self.request_id)
-            )),
+            ErrorCode::AccessDeniedException => {
+                let id = uuid(self.request_id);
+                let error = KmsError {
+                    message: format!("{} (request id {id})", error.message).into(),
+                    ..error
+                };
+                if error.subject.is_some() { error } else { error.about(Reason::Denied, id) }
+            }
             _ => error,
         }
     }
@@ -75,9 +78,11 @@ pub(crate) fn may_have_changed(failure: Option<&KmsError>) -> bool {
 pub(crate) fn audit_failed(error: &AuditError, changed: bool) -> KmsError {
     let why = format!("this node cannot write its audit trail: {error}");
     if changed {
-        return KmsError::unknown_outcome(format!("{why}, and the change may have taken effect"));
+        return KmsError::unknown_outcome(format!("{why}, and the change may have taken effect"))
+            .because(Reason::CannotRecord);
     }
     KmsError::new(ErrorCode::DependencyTimeoutException, format!("{why}; try another node"))
+        .because(Reason::CannotRecord)
 }
 
 impl Audit {

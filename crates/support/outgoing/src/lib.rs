@@ -1,4 +1,5 @@
-//! Connections to the servers of others: issuers, XKS proxies, a root's KMS and backup stores.
+//! Connections to the servers of others: issuers, XKS proxies, a root's KMS, backup stores, and the AWS
+//! port for a session.
 //!
 //! **Invariant:** a connection for checked addresses goes to one of them, also through a proxy.
 //!
@@ -20,4 +21,4 @@ pub use dial::{
 };
 pub use exchange::{ExchangeError, exchange};
 pub use proxy::{ProxyError, check_proxy};
-pub use trust::{Trust, host_authorities_file, is_untrusted};
+pub use trust::{Trust, directory_authorities, host_authorities_file, is_untrusted, tls_error};

@@ -10,13 +10,15 @@ use rustls::client::{
     WantsClientCert, verify_server_cert_signed_by_trust_anchor, verify_server_name,
 };
 use rustls::crypto::{
-    WebPkiSupportedAlgorithms, aws_lc_rs, verify_tls12_signature, verify_tls13_signature,
+    CryptoProvider, WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
 };
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{
     ClientConfig, ConfigBuilder, DigitallySignedStruct, Error, RootCertStore, SignatureScheme,
 };
+
+const DIRECTORY_FILES_MAX: usize = 4096;
 
 /// Returns the file that `SSL_CERT_FILE` names, or else that of the system.
 #[must_use]
@@ -25,17 +27,54 @@ pub fn host_authorities_file() -> Option<PathBuf> {
     named.map(PathBuf::from).or_else(keyward_input::system_authorities_file)
 }
 
+/// Returns the authorities in the directories that `SSL_CERT_DIR` names. As for curl, only readable files
+/// count, under the names that `openssl rehash` gives them.
+#[must_use]
+pub fn directory_authorities() -> Vec<Vec<u8>> {
+    let is_hashed = |(hash, number): (&str, &str)| {
+        hash.len() == 8 && hex::decode(hash).is_ok() && number.parse::<u8>().is_ok()
+    };
+    let named = std::env::var_os("SSL_CERT_DIR").unwrap_or_default();
+    let entries = std::env::split_paths(&named).flat_map(std::fs::read_dir).flatten().flatten();
+    let files = entries
+        .filter(|it| it.file_name().to_string_lossy().split_once('.').is_some_and(is_hashed));
+    files
+        .take(DIRECTORY_FILES_MAX)
+        .flat_map(|it| Input::file(it.path(), Kind::PEM)?.authorities())
+        .flatten()
+        .collect()
+}
+
 /// Returns whether a connection has failed because of the server's certificate.
 #[must_use]
 pub fn is_untrusted(error: &(dyn std::error::Error + 'static)) -> bool {
+    matches!(tls_error(error), Some(Error::InvalidCertificate(_)))
+}
+
+/// Returns the error of TLS among the causes of an error.
+#[must_use]
+pub fn tls_error<'a>(error: &'a (dyn std::error::Error + 'static)) -> Option<&'a Error> {
     // The `source` of an I/O error skips the error that it wraps.
     match error.downcast_ref().and_then(std::io::Error::get_ref) {
-        Some(inner) => is_untrusted(inner),
-        None => {
-            matches!(error.downcast_ref(), Some(Error::InvalidCertificate(_)))
-                || error.source().is_some_and(is_untrusted)
-        }
+        Some(inner) => tls_error(inner),
+        None => error.downcast_ref().or_else(|| tls_error(error.source()?)),
     }
+}
+
+#[cfg(feature = "all-algorithms")]
+fn provider() -> Arc<CryptoProvider> {
+    // `ring` has no P-521.
+    let CryptoProvider { signature_verification_algorithms, .. } =
+        rustls::crypto::aws_lc_rs::default_provider();
+    Arc::new(CryptoProvider { signature_verification_algorithms, ..keyward_tls::provider() })
+}
+
+/// As for gRPC, the program's own choice comes first.
+#[cfg(not(feature = "all-algorithms"))]
+fn provider() -> Arc<CryptoProvider> {
+    CryptoProvider::get_default()
+        .cloned()
+        .unwrap_or_else(|| rustls::crypto::ring::default_provider().into())
 }
 
 /// The certificates that a client trusts. Clones share them.
@@ -53,8 +92,7 @@ impl Trust {
     pub fn new(certificates: Vec<Vec<u8>>) -> Self {
         let mut roots = RootCertStore::empty();
         roots.add_parsable_certificates(certificates.iter().map(|it| it.as_slice().into()));
-        // `ring` has no P-521.
-        let algorithms = aws_lc_rs::default_provider().signature_verification_algorithms;
+        let algorithms = provider().signature_verification_algorithms;
         Self {
             certificates: certificates.into(),
             roots: roots.into(),
@@ -66,9 +104,10 @@ impl Trust {
     /// Trusts the authorities in `own`, or else those of the host, which it reads from the disk.
     pub fn read(own: Option<Input>) -> Result<Self, InputError> {
         let of_host = || Some(Input::file(host_authorities_file()?, Kind::PEM));
+        let further = if own.is_none() { directory_authorities() } else { Vec::new() };
         let authorities =
             own.map(Ok).or_else(of_host).map(|file| file?.authorities()).transpose()?;
-        Ok(Self::new(authorities.unwrap_or_default()))
+        Ok(Self::new([authorities.unwrap_or_default(), further].concat()))
     }
 
     /// Also trusts the last certificate that a server sends, if its SHA-1 is one of these.
@@ -86,7 +125,7 @@ impl Trust {
     /// Returns the settings of TLS, without the client's own certificate.
     #[must_use]
     pub fn tls(self) -> ConfigBuilder<ClientConfig, WantsClientCert> {
-        ClientConfig::builder_with_provider(keyward_tls::provider().into())
+        ClientConfig::builder_with_provider(provider())
             .with_safe_default_protocol_versions()
             .expect("ring has the default versions")
             .dangerous()

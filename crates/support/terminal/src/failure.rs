@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use keyward_client::{CallError, DetailedError};
+use keyward_model::Reason;
 use serde_json::{Value, json};
 
 /// The exit status of a failed command. Scripts rely on it: see "Scripts" in
@@ -75,6 +77,21 @@ impl Failure {
         self.code.as_deref()
     }
 
+    /// Returns what has failed.
+    pub fn message(&self) -> &str {
+        &self.message
+    }
+
+    /// Returns what to do next.
+    pub fn hint(&self) -> Option<&str> {
+        self.next.as_deref()
+    }
+
+    /// Returns the message, the separator and the hint.
+    pub fn on_one_line(&self, separator: &str) -> String {
+        self.next.iter().fold(self.message.clone(), |message, next| message + separator + next)
+    }
+
     /// Returns the failure as JSON.
     pub fn to_json(&self) -> Value {
         json!({ "Error": {
@@ -132,13 +149,9 @@ impl fmt::Display for Failure {
     }
 }
 
-/// Returns the next step after a denial whose message has an approval id or a request id.
-fn denial_hint(message: &str) -> Option<String> {
-    let id_after = |label: &str| {
-        let rest = message.rsplit_once(label)?.1;
-        rest.split(|c: char| !c.is_ascii_hexdigit() && c != '-').next().filter(|id| id.len() >= 16)
-    };
-    let approval = id_after("approval id ").map(|id| {
+/// Returns the next step after a denial that has an approval id or a request id.
+fn denial_hint(error: &DetailedError) -> Option<String> {
+    let approval = error.subject().filter(|_| matches!(error.reason(), Reason::ApprovalPending | Reason::ApprovalDenied)).map(|id| {
         format!(
             "`keyward approval list` shows the request. If it is pending, ask a second person to \
              run `keyward approval approve {id}`, and then repeat this command. \
@@ -146,18 +159,13 @@ fn denial_hint(message: &str) -> Option<String> {
         )
     });
     approval.or_else(|| {
-        Some(format!(
-            "`keyward explain {}` shows why, to an operator or auditor",
-            id_after("request id ")?
-        ))
+        Some(format!("`keyward explain {}` shows why, to an operator or auditor", error.subject()?))
     })
 }
 
 /// Returns the next step after an error that only a caller without a certificate gets.
-fn session_hint(error: &keyward_client::CallError) -> Option<&'static str> {
-    let has_no_session = error.message.starts_with(keyward_client::NO_SESSION);
-    // Only the endpoints of a session are URLs.
-    let has_url = error.message.contains("http://") || error.message.contains("https://");
+fn session_hint(error: &DetailedError) -> Option<&'static str> {
+    let (has_no_session, is_of_aws_port) = (error.lacks_session(), error.is_of_aws_port());
     Some(match error.code.as_deref() {
         Some("ExpiredIdentityTokenException") => {
             "put a new token into the file. Kubernetes does so only in a projected volume that is \
@@ -177,25 +185,21 @@ fn session_hint(error: &keyward_client::CallError) -> Option<&'static str> {
              explain` show why, to an operator or auditor"
         }
         Some("ExpiredTokenException") => "the session has ended: get a new one",
-        Some("UnrecognizedClientException")
-            if ["the session has ended", "this session of"]
-                .iter()
-                .any(|it| error.message.contains(it)) =>
-        {
+        Some("UnrecognizedClientException") if error.reason() == Reason::SessionEnded => {
             "get a new session. If that fails too, ask an administrator about what the message names"
         }
-        Some("UnrecognizedClientException" | "InvalidSignatureException")
-            if error.message.contains("security token") || error.message.contains("ignature") =>
+        code if code == Some("InvalidSignatureException")
+            || error.reason() == Reason::UnknownAccessKey =>
         {
             "check that the credentials belong to the Region of these endpoints, and that this \
              machine's clock is right"
         }
         None if error.outcome_unknown => return None,
-        None if has_url && error.message.contains("certificate") => {
+        None if is_of_aws_port && error.concerns_certificate() => {
             "check that the CA file (--ca, KEYWARD_CA or AWS_CA_BUNDLE) has the authority of the \
              AWS port's certificate"
         }
-        None if has_url => {
+        None if is_of_aws_port => {
             "check that the endpoints (--endpoint, KEYWARD_ENDPOINTS or AWS_ENDPOINT_URL) are the \
              nodes' AWS ports, and whether the nodes are running"
         }
@@ -205,16 +209,15 @@ fn session_hint(error: &keyward_client::CallError) -> Option<&'static str> {
 }
 
 /// Returns the next step after an error that comes from a custom key store.
-fn key_store_hint(error: &keyward_client::CallError) -> Option<String> {
-    let message = error.message.as_str();
+fn key_store_hint(error: &DetailedError) -> Option<String> {
     let hint = match error.code.as_deref()? {
-        "ValidationException" if message.ends_with(" and an XksKeyId.") => {
+        _ if error.reason() == Reason::NeedsXksKey => {
             "the store is external: name a key of its key manager with --xks-key-id ID"
         }
-        "ValidationException" if message.ends_with(" and no XksKeyId.") => {
+        _ if error.reason() == Reason::TakesNoXksKey => {
             "the store is in an HSM, which generates the key: omit --xks-key-id"
         }
-        "KMSInvalidStateException" if message.ends_with(" is unavailable.") => {
+        _ if error.reason() == Reason::StoreDisconnected => {
             "the key's custom key store is not connected. `keyward key describe KEY` names it, \
              `keyward key-store describe STORE` shows its state, and `keyward key-store connect \
              STORE` connects it"
@@ -225,10 +228,9 @@ fn key_store_hint(error: &keyward_client::CallError) -> Option<String> {
         | "CustomKeyStoreInvalidStateException"
             if !error.outcome_unknown =>
         {
-            let (_, rest) = message.split_once("custom key store cks-")?;
-            let digits: String = rest.chars().take_while(char::is_ascii_hexdigit).collect();
+            let store = error.subject().filter(|_| error.reason() == Reason::StoreTrouble)?;
             return Some(format!(
-                "`keyward key-store describe cks-{digits}` shows the store's state and trouble"
+                "`keyward key-store describe {store}` shows the store's state and trouble"
             ));
         }
         _ => return None,
@@ -236,15 +238,21 @@ fn key_store_hint(error: &keyward_client::CallError) -> Option<String> {
     Some(hint.to_owned())
 }
 
-impl From<keyward_client::CallError> for Failure {
-    fn from(error: keyward_client::CallError) -> Self {
-        let (denial, key_store) = (denial_hint(&error.message), key_store_hint(&error));
+impl From<CallError> for Failure {
+    fn from(error: CallError) -> Self {
+        DetailedError::from(error).into()
+    }
+}
+
+impl From<DetailedError> for Failure {
+    fn from(error: DetailedError) -> Self {
+        let (denial, key_store) = (denial_hint(&error), key_store_hint(&error));
         let next = match error.code.as_deref() {
             Some("AccessDeniedException") => denial.as_deref().or(Some(
                 "`keyward principal list` (as an operator) shows what each principal may do",
             )),
             _ if key_store.is_some() => key_store.as_deref(),
-            _ if error.message.starts_with("there is no method") => Some(
+            _ if error.reason() == Reason::UnknownMethod => Some(
                 "the node runs an earlier version than this command: upgrade all nodes, then run \
                  `keyward cluster upgrade finalize`",
             ),
@@ -281,7 +289,7 @@ impl From<keyward_client::CallError> for Failure {
             _ if error.outcome_unknown => {
                 Some("check whether the change took effect before you try again")
             }
-            None if error.message.contains("certificate") => Some(
+            None if error.concerns_certificate() => Some(
                 "check that the CA file (--ca or KEYWARD_CA) and your certificate belong to the \
                  Region of these endpoints, and that the clocks of its nodes are right",
             ),
@@ -298,7 +306,7 @@ impl From<keyward_client::CallError> for Failure {
         };
         let message = error.to_string();
         let next = session_hint(&error).or(next).map(ToOwned::to_owned);
-        Self { message, next, exit, code: error.code, retryable: error.retryable }
+        Self { message, next, exit, code: error.code.clone(), retryable: error.retryable }
     }
 }
 

@@ -1,5 +1,23 @@
 //! The commands of `docs/govern/policies.md`, and their calls of actions.
 
+/// Returns members of a response under their names in JSON.
+#[macro_export]
+macro_rules! members {
+    ($object:expr, $($member:ident),+ $(,)?) => {
+        [$(($crate::access::json_name(stringify!($member)), serde_json::json!($object.$member))),+]
+    };
+}
+
+/// Prints members of each object as a list.
+#[macro_export]
+macro_rules! print_members {
+    ($format:expr, $list:expr, $objects:expr, $($member:ident),+ $(,)?) => {{
+        let columns = [$($crate::access::json_name(stringify!($member))),+];
+        let rows = Vec::from_iter($objects.iter().map(|one| vec![$(serde_json::json!(one.$member)),+]));
+        keyward_terminal::output::print_list($format, $list, &columns.each_ref().map(String::as_str), &rows)
+    }};
+}
+
 mod approvals;
 mod explain;
 mod identities;
@@ -7,7 +25,7 @@ mod key_access;
 mod oidc_providers;
 mod policies;
 mod policy_review;
-mod request;
+
 mod request_review;
 mod search;
 mod services;
@@ -15,18 +33,19 @@ mod services;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use keyward_api::actions::Call;
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::responses::{Paged, SessionCredentials};
 use keyward_client::Client;
 use keyward_model::AccountId;
-use keyward_terminal::output::{
-    Format, check_secret_output, format_fields, print_done, print_fields, print_list, print_secret,
-};
+use keyward_terminal::output::{Format, format_fields, print_done, print_fields, print_secret};
 use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use serde_json::Value;
 
 pub use explain::WhoCanArgs;
 pub(crate) use explain::parse_issuer;
 pub use key_access::KeyAccessArgs;
-pub use request::Request;
+pub use keyward_api::actions::Request;
 pub use search::{KeySearchArgs, PrincipalSearchArgs, list_keys};
 
 const CALLER_HELP: &str = "These commands call with the certificate on the command line. Otherwise they prefer \
@@ -147,32 +166,20 @@ impl Actions {
         Ok(Self { client: connect.client()?, account: None, format: connect.output })
     }
 
-    pub async fn call(&self, request: Request) -> Result<Value, Failure> {
-        let (action, parameters) = request.optional("Account", self.account).into_parts();
-        let call = Box::pin(self.client.call_action(&action, parameters));
-        let json = with_spinner("waiting for the Region", call).await?;
-        serde_json::from_str(&json).map_err(Failure::from_error)
+    pub async fn call<A: Call>(&self, request: Request<A>) -> Result<A::Response, Failure> {
+        let call = Box::pin(self.client.act(request.optional(p::Account, self.account)));
+        Ok(with_spinner("waiting for the Region", call).await?)
     }
 
-    /// Returns the last page, with the items of all pages in its member `list`.
-    pub async fn all_pages(&self, mut request: Request, list: &str) -> Result<Value, Failure> {
-        let mut all = Vec::new();
-        loop {
-            let mut page = self.call(request.clone()).await?;
-            all.extend_from_slice(items(&page[list]));
-            let Some(marker) = page["Marker"].as_str() else {
-                page[list] = all.into();
-                return Ok(page);
-            };
-            request = request.with("Marker", marker);
-        }
+    /// Returns the last page, with the items of all pages.
+    pub async fn all_pages<A: Takes<p::Marker, Response: Paged>>(
+        &self,
+        request: Request<A>,
+    ) -> Result<A::Response, Failure> {
+        all_pages(request, |page| self.call(page)).await
     }
 
-    pub async fn list(&self, request: Request, list: &str) -> Result<Value, Failure> {
-        Ok(self.all_pages(request, list).await?[list].take())
-    }
-
-    pub async fn change(&self, request: Request, done: &str) -> Result<(), Failure> {
+    pub async fn change<A: Call>(&self, request: Request<A>, done: &str) -> Result<(), Failure> {
         self.call(request).await?;
         print_done(self.format, done);
         Ok(())
@@ -183,35 +190,31 @@ impl Actions {
         let account = match self.account {
             _ if name.starts_with("arn:") => return Ok(name.to_owned()),
             Some(account) => account.to_string(),
-            None => {
-                text(&self.call(Request::new("GetCallerIdentity")).await?["Account"]).to_owned()
-            }
+            None => self.call(Request::new(calls::GetCallerIdentity)).await?.account,
         };
         Ok(format!("arn:aws:iam::{account}:{kind}/{name}"))
     }
 
-    /// Begins a session, and prints its credentials.
-    async fn begin_session(&self, request: Request, if_lost: &str) -> Result<(), Failure> {
-        check_secret_output()?;
-        self.print_session(&self.call(request).await?, if_lost)
-    }
-
-    pub fn print_session(&self, session: &Value, if_lost: &str) -> Result<(), Failure> {
-        let arn = session.pointer("/AssumedRoleUser/Arn").unwrap_or(&session["Arn"]);
-        let mut shown = vec![("Arn", arn.clone())];
-        shown.extend(fields(
-            &session["Credentials"],
-            &["AccessKeyId", "SecretAccessKey", "SessionToken", "Expiration"],
-        ));
+    pub fn print_session(
+        &self,
+        arn: Option<String>,
+        credentials: &SessionCredentials,
+        if_lost: &str,
+    ) -> Result<(), Failure> {
+        let secrets =
+            members!(credentials, access_key_id, secret_access_key, session_token, expiration);
+        let mut shown = vec![("Arn", arn.into())];
+        shown.extend(secrets.iter().map(|(name, value)| (name.as_str(), value.clone())));
         print_secret(&format_fields(self.format, &shown), if_lost)
     }
 
-    /// Prints those of the named members that the object has. In a table, each item of an array
-    /// gets its own line.
-    fn print_object(&self, object: &Value, names: &[&str]) {
+    /// Prints the members that are not null. In a table, each item of an array gets its own line.
+    fn print_object(&self, members: &[(impl AsRef<str>, Value)]) {
         let mut shown = Vec::new();
-        for (mut name, value) in fields(object, names) {
-            match value {
+        for (name, value) in members {
+            let mut name = name.as_ref();
+            match value.clone() {
+                Value::Null => {}
                 Value::Array(items) if self.format == Format::Table => {
                     shown.extend(items.into_iter().map(|item| (std::mem::take(&mut name), item)));
                 }
@@ -220,29 +223,32 @@ impl Actions {
         }
         print_fields(self.format, &shown);
     }
+}
 
-    /// Prints the items of all pages, and returns their number.
-    async fn print_all(
-        &self,
-        request: Request,
-        list: &str,
-        columns: &[&str],
-    ) -> Result<usize, Failure> {
-        let all = self.list(request, list).await?;
-        let row = |item: &Value| columns.iter().map(|column| item[column].clone()).collect();
-        let rows: Vec<_> = items(&all).iter().map(row).collect();
-        print_list(self.format, list, columns, &rows);
-        Ok(rows.len())
+/// Gets each page with `call`. Returns the last one, with the items of all.
+pub async fn all_pages<
+    A: Takes<p::Marker, Response: Paged>,
+    E,
+    F: Future<Output = Result<A::Response, E>>,
+>(
+    mut request: Request<A>,
+    call: impl Fn(Request<A>) -> F,
+) -> Result<A::Response, E> {
+    let mut all = Vec::new();
+    loop {
+        let mut page = call(request.clone()).await?;
+        all.append(page.items());
+        let Some(marker) = page.marker() else {
+            *page.items() = all;
+            return Ok(page);
+        };
+        request = request.with(p::Marker, marker);
     }
 }
 
-fn fields<'a>(object: &Value, names: &[&'a str]) -> Vec<(&'a str, Value)> {
-    let all = names.iter().map(|name| (*name, object[name].clone()));
-    all.filter(|(_, value)| !value.is_null()).collect()
-}
-
-pub fn items(array: &Value) -> &[Value] {
-    array.as_array().map_or(&[], Vec::as_slice)
+/// Returns `KeyArn` for `key_arn`.
+pub fn json_name(member: &str) -> String {
+    member.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect()
 }
 
 pub fn text(string: &Value) -> &str {

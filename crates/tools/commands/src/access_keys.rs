@@ -2,7 +2,7 @@
 //! protocol.
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{
@@ -75,11 +75,7 @@ pub async fn access_key(
         }
         AccessKeyCommand::Delete { id } => {
             let request = v1::DeleteAccessKeyRequest { access_key_id: id };
-            client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.delete_access_key(r).await
-                })
-                .await?;
+            client.call(request).await?;
             print_done(format, "deleted, on every node of this Region");
             Ok(())
         }
@@ -94,9 +90,7 @@ pub async fn create(
 ) -> Result<(), Failure> {
     check_secret_output()?;
     let request = v1::CreateAccessKeyRequest { arn, local };
-    let created = client
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.create_access_key(r).await })
-        .await?;
+    let created = client.call(request).await?;
     let id = created.access_key_id;
     let fields =
         [("AccessKeyId", json!(id)), ("SecretAccessKey", json!(created.secret_access_key))];
@@ -116,9 +110,7 @@ pub async fn all_access_keys(
     let (mut keys, mut marker) = (Vec::new(), None);
     loop {
         let request = v1::ListAccessKeysRequest { arn: arn.clone(), marker };
-        let page = client
-            .operator(Retry::Safe, request, |mut c, r| async move { c.list_access_keys(r).await })
-            .await?;
+        let page = client.call(request).await?;
         keys.extend(page.access_keys);
         marker = page.next_marker;
         if marker.is_none() {
@@ -154,12 +146,6 @@ async fn list(client: &Client, format: Format, arn: Option<String>) -> Result<()
 
 async fn set_status(client: &Client, id: String, status: &str) -> Result<(), Failure> {
     let request = v1::SetAccessKeyStatusRequest { access_key_id: id, status: status.to_owned() };
-    client
-        .operator(
-            Retry::IfUnsent,
-            request,
-            |mut c, r| async move { c.set_access_key_status(r).await },
-        )
-        .await?;
+    client.call(request).await?;
     Ok(())
 }

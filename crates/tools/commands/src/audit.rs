@@ -18,6 +18,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
+use keyward_api::actions::{Takes, parameters as p};
 use keyward_audit::{
     CallOutcome, Filter, ReadError, RealFiles, RecordedToken, TokenFilter, cloudtrail_events,
     compatible_events, follow,
@@ -106,10 +107,13 @@ pub struct TimeRange {
 }
 
 impl TimeRange {
-    fn add_to(&self, request: Request) -> Result<Request, Failure> {
+    fn add_to<A: Takes<p::Since> + Takes<p::Until>>(
+        &self,
+        request: Request<A>,
+    ) -> Result<Request<A>, Failure> {
         let Filter { since, until, .. } = self.restrict(Filter::default())?;
         let text = |time: Timestamp| format_time(time.0 / 1000);
-        Ok(request.optional("Since", since.map(text)).optional("Until", until.map(text)))
+        Ok(request.optional(p::Since, since.map(text)).optional(p::Until, until.map(text)))
     }
 
     fn restrict(&self, filter: Filter) -> Result<Filter, Failure> {

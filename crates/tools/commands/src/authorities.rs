@@ -4,7 +4,7 @@
 use std::path::PathBuf;
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, outln, print_list};
 use keyward_terminal::{Failure, pem};
@@ -56,12 +56,7 @@ pub async fn authority(
     match command {
         AuthorityCommand::Add { file, wait } => {
             let request = v1::AddAuthorityRequest { certificate: pem::certificate(&file)? };
-            let added =
-                client
-                    .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                        c.add_authority(r).await
-                    })
-                    .await?;
+            let added = client.call(request).await?;
             if format == Format::Table {
                 outln!("fingerprint {}", added.fingerprint);
             }
@@ -69,12 +64,7 @@ pub async fn authority(
         }
         AuthorityCommand::List => {
             let request = v1::ListAuthoritiesRequest {};
-            let response =
-                client
-                    .operator(Retry::Safe, request, |mut c, r| async move {
-                        c.list_authorities(r).await
-                    })
-                    .await?;
+            let response = client.call(request).await?;
             let rows: Vec<Vec<Value>> = response.authorities.iter().map(row).collect();
             print_list(
                 format,
@@ -86,11 +76,7 @@ pub async fn authority(
         }
         AuthorityCommand::Remove { fingerprint, wait } => {
             let request = v1::RemoveAuthorityRequest { fingerprint };
-            let removed = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.remove_authority(r).await
-                })
-                .await?;
+            let removed = client.call(request).await?;
             wait.report(client, format, &removed.change, "no longer trusted").await
         }
     }

@@ -1,7 +1,7 @@
 //! `keyward quota budget`: limits how much memory the stored state of an account may take.
 
 use clap::{Args, Subcommand};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, print_done, print_list};
@@ -82,16 +82,14 @@ pub async fn budget(
     };
     let request =
         v1::SetBudgetRequest { scope: name.to_owned(), account: scope.account, limit_bytes };
-    client.quota(Retry::IfUnsent, request, |mut c, r| async move { c.set_budget(r).await }).await?;
+    client.call(request).await?;
     print_done(format, done);
     Ok(())
 }
 
 async fn list(client: &Client, format: Format, account: Option<String>) -> Result<(), Failure> {
     let request = v1::ListBudgetsRequest { account };
-    let listed = client
-        .quota(Retry::Safe, request, |mut c, r| async move { c.list_budgets(r).await })
-        .await?;
+    let listed = client.call(request).await?;
     let size = |bytes: u64| match format {
         Format::Json => json!(bytes),
         Format::Table => json!(format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))),

@@ -3,7 +3,7 @@
 use std::path::Path;
 
 use keyward_authority::{requested_key_sha256, signing_request, signing_request_for};
-use keyward_client::CallError;
+use keyward_client::DetailedError;
 use keyward_input::{Input, Kind};
 use keyward_terminal::output::{Format, print_fields};
 use keyward_terminal::{Failure, NewFile, pem};
@@ -49,7 +49,7 @@ impl CertificateFiles {
     }
 
     /// Returns the failure for a rejected call. Keeps the key if the call waits for approval.
-    pub fn rejected(&self, error: CallError) -> Failure {
+    pub fn rejected(&self, error: DetailedError) -> Failure {
         match &self.key {
             Some(key) => key.pending.keep(&key.der, error),
             None => error.into(),

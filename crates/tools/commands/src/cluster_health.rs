@@ -1,6 +1,6 @@
 //! Judges the status of a cluster: `keyward cluster status --check`.
 
-use keyward_client::{CallError, Client, Retry};
+use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CLOCK_OFFSET_WARNING_MS;
 use keyward_proto::v1;
@@ -136,9 +136,9 @@ pub fn outage(node: &v1::NodeStatus) -> Option<String> {
 }
 
 /// Asks for the status of the cluster.
-pub async fn fetch_status(client: &Client) -> Result<v1::ClusterStatusResponse, CallError> {
+pub async fn fetch_status(client: &Client) -> Result<v1::ClusterStatusResponse, DetailedError> {
     let request = v1::ClusterStatusRequest {};
-    client.operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await }).await
+    client.call(request).await
 }
 
 /// Returns the status to judge. A node that is cut off sees no majority, although the others may
@@ -166,7 +166,7 @@ pub async fn status_to_judge(connect: &ConnectArgs) -> Result<v1::ClusterStatusR
 }
 
 /// Returns the failure of a check that got no status. If no node responds, none serves this caller.
-fn without_status(error: CallError) -> Failure {
+fn without_status(error: DetailedError) -> Failure {
     let is_unavailable = (error.retryable || error.outcome_unknown)
         && matches!(error.code.as_deref(), None | Some("DependencyTimeoutException"));
     match is_unavailable {

@@ -9,7 +9,7 @@ mod facts;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_client::{CallError, Client};
+use keyward_client::{Client, DetailedError};
 use keyward_env::BoxFuture;
 use keyward_terminal::output::{Format, outln, print_json};
 use keyward_terminal::{ConnectArgs, Failure, NewFile, with_spinner};
@@ -90,7 +90,7 @@ pub async fn diagnose(
 }
 
 /// Returns what `keyward diagnose` finds without options.
-pub fn findings(client: &Client) -> BoxFuture<'_, Result<Vec<Finding>, CallError>> {
+pub fn findings(client: &Client) -> BoxFuture<'_, Result<Vec<Finding>, DetailedError>> {
     Box::pin(async move {
         let facts = Facts::gather(client).await;
         let findings = checks::all(&facts, DEFAULT_LIMITS);

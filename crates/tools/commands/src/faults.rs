@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_load::parse_duration;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
@@ -113,9 +113,7 @@ impl RuleArgs {
             seed: self.seed.unwrap_or(0),
             seconds: self.duration.as_secs().try_into().unwrap_or(u32::MAX),
         };
-        let added = operator.operator(Retry::IfUnsent, request, |mut c, r| async move {
-            c.add_fault_rule(r).await
-        });
+        let added = operator.call(request);
         Ok(added.await?.rule.unwrap_or_default())
     }
 }
@@ -123,8 +121,7 @@ impl RuleArgs {
 /// Ends one rule, or all. Returns their number.
 pub async fn clear(operator: &Client, id: Option<String>) -> Result<u64, Failure> {
     let request = v1::ClearFaultRulesRequest { id };
-    let cleared = operator
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.clear_fault_rules(r).await });
+    let cleared = operator.call(request);
     Ok(cleared.await?.cleared)
 }
 

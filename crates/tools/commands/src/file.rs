@@ -13,7 +13,7 @@ use keyward_client::esdk::{
     self, DataKey, DataKeyOpener, DataKeySource, DecryptOptions, EncryptOptions, EncryptedDataKey,
     EncryptionContext, EsdkError, PlaintextDataKey, Suite,
 };
-use keyward_client::{CallError, Client, Retry, region_independent_key_id};
+use keyward_client::{Client, DetailedError, region_independent_key_id};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{self, Format, errln, print_fields};
@@ -86,7 +86,7 @@ struct KmsDataKeys {
 #[derive(Debug, thiserror::Error)]
 enum DataKeyError {
     #[error(transparent)]
-    Call(#[from] CallError),
+    Call(#[from] DetailedError),
     #[error(transparent)]
     Length(#[from] EsdkError),
     #[error("the data key was not encrypted with a KMS key")]
@@ -103,11 +103,7 @@ impl DataKeySource for KmsDataKeys {
             key_spec: Some("AES_256".to_owned()),
             ..v1::GenerateDataKeyRequest::default()
         };
-        let response = self.runtime.block_on(self.client.key(
-            Retry::Safe,
-            request,
-            |mut c, r| async move { c.generate_data_key(r).await },
-        ))?;
+        let response = self.runtime.block_on(self.client.call(request))?;
         let plaintext = zeroize::Zeroizing::new(response.plaintext);
         Ok(DataKey {
             plaintext: PlaintextDataKey::from_slice(&plaintext)?,
@@ -136,11 +132,7 @@ impl DataKeyOpener for KmsDataKeys {
             key_id: Some(key_id),
             ..v1::DecryptRequest::default()
         };
-        let response = self.runtime.block_on(self.client.key(
-            Retry::Safe,
-            request,
-            |mut c, r| async move { c.decrypt(r).await },
-        ))?;
+        let response = self.runtime.block_on(self.client.call(request))?;
         let plaintext = zeroize::Zeroizing::new(response.plaintext);
         Ok(PlaintextDataKey::from_slice(&plaintext)?)
     }

@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args, Subcommand};
 use keyward_authority::fingerprint;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_terminal::Failure;
@@ -112,9 +112,7 @@ impl HsmCommand {
             Self::Update(args) => update(client, format, args).await,
             Self::Remove { cluster_id, abandon_keys } => {
                 let request = v1::RemoveHsmRequest { cluster_id, abandon_keys };
-                client
-                    .hsm(Retry::IfUnsent, request, |mut c, r| async move { c.remove_hsm(r).await })
-                    .await?;
+                client.call(request).await?;
                 print_done(format, "the registration is removed");
                 Ok(())
             }
@@ -141,7 +139,7 @@ async fn register(client: &Client, format: Format, args: RegisterArgs) -> Result
         accounts: args.account,
         trust_anchor_sha256: args.trust_anchor.as_deref().map(anchor_sha256).transpose()?,
     };
-    client.hsm(Retry::IfUnsent, request, |mut c, r| async move { c.register_hsm(r).await }).await?;
+    client.call(request).await?;
     print_done(format, "the token is registered");
     note_module(format, &args.module);
     Ok(())
@@ -158,7 +156,7 @@ async fn update(client: &Client, format: Format, args: UpdateArgs) -> Result<(),
         remove_accounts: args.remove_account,
         trust_anchor_sha256: anchor.or(args.no_trust_anchor.then(String::new)),
     };
-    client.hsm(Retry::IfUnsent, request, |mut c, r| async move { c.update_hsm(r).await }).await?;
+    client.call(request).await?;
     print_done(format, "the registration is changed");
     if let Some(module) = &args.module {
         note_module(format, module);
@@ -168,8 +166,7 @@ async fn update(client: &Client, format: Format, args: UpdateArgs) -> Result<(),
 
 async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let request = v1::ListHsmsRequest {};
-    let all =
-        client.hsm(Retry::Safe, request, |mut c, r| async move { c.list_hsms(r).await }).await?;
+    let all = client.call(request).await?;
     let hsms: Vec<_> = all.hsms.iter().map(hsm_json).collect();
     let stores: Vec<_> = all.stores.iter().map(store_json).collect();
     if matches!(format, Format::Json) {

@@ -1,28 +1,5 @@
 //! `keyward key`: manage and use keys.
 
-/// Calls an operation that changes something. The client only retries if the request was certainly
-/// not sent.
-macro_rules! change {
-    ($client:expr, $method:ident, $message:expr) => {
-        keyward_terminal::with_spinner(
-            "waiting for the Region",
-            $client.key(Retry::IfUnsent, $message, |mut c, r| async move { c.$method(r).await }),
-        )
-        .await?
-    };
-}
-
-/// Calls an operation that changes nothing.
-macro_rules! query {
-    ($client:expr, $method:ident, $message:expr) => {
-        keyward_terminal::with_spinner(
-            "waiting for the Region",
-            $client.key(Retry::Safe, $message, |mut c, r| async move { c.$method(r).await }),
-        )
-        .await?
-    };
-}
-
 mod aliases;
 pub(crate) mod by_alias;
 mod encryption;
@@ -40,7 +17,7 @@ use std::path::PathBuf;
 
 use clap::Subcommand;
 use clap::builder::PossibleValuesParser;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_model::{KeySpec, KeyUsage, Origin};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, outln, print_done, print_fields, print_list};
@@ -49,6 +26,7 @@ use serde_json::{Value, json};
 
 use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};
 use super::all_regions;
+use crate::waiting;
 use aliases::{check_alias_is_free, parse_new_alias};
 use encryption::EncryptionCommand;
 use import::ImportCommand;
@@ -370,7 +348,7 @@ pub async fn key(
                 .await?;
         }
         KeyCommand::WaitFor { change } => {
-            query!(client, wait_for_change, v1::WaitForChangeRequest { change });
+            waiting(client.call(v1::WaitForChangeRequest { change })).await?;
             print_done(format, "the change has reached every node");
         }
         KeyCommand::Replicate { key_id, region, description, tags: pairs } => {
@@ -381,16 +359,16 @@ pub async fn key(
                 tags: tags(pairs),
                 ..Default::default()
             };
-            show_key(format, change!(client, replicate_key, request).replica_key_metadata);
+            show_key(format, waiting(client.call(request)).await?.replica_key_metadata);
         }
         KeyCommand::UpdatePrimary { key_id, region } => {
             let request = v1::UpdatePrimaryRegionRequest {
                 key_id: key_id.clone(),
                 primary_region: region.clone(),
             };
-            change!(client, update_primary_region, request);
+            waiting(client.call(request)).await?;
             let request = v1::GetKeyReplicationStatusRequest { key_id };
-            let status = query!(client, get_key_replication_status, request);
+            let status = waiting(client.call(request)).await?;
             let message = match status.primary_region == region && status.offered_to.is_none() {
                 true => format!("the primary is in {region}"),
                 false => format!(
@@ -402,7 +380,7 @@ pub async fn key(
         }
         KeyCommand::Replication { key_id } => {
             let request = v1::GetKeyReplicationStatusRequest { key_id };
-            show_replication(format, &query!(client, get_key_replication_status, request));
+            show_replication(format, &waiting(client.call(request)).await?);
         }
         KeyCommand::Create {
             description,
@@ -439,14 +417,12 @@ pub async fn key(
                 policy: policy.as_deref().map(read_policy).transpose()?,
                 ..v1::CreateKeyRequest::default()
             };
-            let created = change!(client, create_key, request).key_metadata;
+            let created = waiting(client.call(request)).await?.key_metadata;
             if let (Some(alias_name), Some(key)) = (alias, &created) {
                 let target_key_id = key.key_id.clone();
                 let named =
                     v1::CreateAliasRequest { alias_name: alias_name.clone(), target_key_id };
-                let result = client
-                    .key(Retry::IfUnsent, named, |mut c, r| async move { c.create_alias(r).await })
-                    .await;
+                let result = client.call(named).await;
                 if let Err(error) = result {
                     return Err(Failure::from(error).next(format!(
                         "the key {} was created without an alias: create the alias with `keyward \
@@ -463,7 +439,7 @@ pub async fn key(
             let mut marker = None;
             loop {
                 let page =
-                    query!(client, list_keys, v1::ListKeysRequest { limit: Some(1000), marker });
+                    waiting(client.call(v1::ListKeysRequest { limit: Some(1000), marker })).await?;
                 rows.extend(page.keys.into_iter().map(|k| vec![json!(k.key_id), json!(k.key_arn)]));
                 marker = page.next_marker;
                 if marker.is_none() {
@@ -473,30 +449,28 @@ pub async fn key(
             print_list(format, "Keys", &["KeyId", "KeyArn"], &rows);
         }
         KeyCommand::Describe { key_id } => {
-            let response = query!(
-                client,
-                describe_key,
-                v1::DescribeKeyRequest { key_id, ..Default::default() }
-            );
+            let response =
+                waiting(client.call(v1::DescribeKeyRequest { key_id, ..Default::default() }))
+                    .await?;
             show_key(format, response.key_metadata);
         }
         KeyCommand::SetDescription { key_id, description } => {
             let request = v1::UpdateKeyDescriptionRequest { key_id, description };
-            change!(client, update_key_description, request);
+            waiting(client.call(request)).await?;
             print_done(format, "the description was changed");
         }
         KeyCommand::Enable { key_id, all_regions: false } => {
-            change!(client, enable_key, v1::EnableKeyRequest { key_id });
+            waiting(client.call(v1::EnableKeyRequest { key_id })).await?;
             print_done(format, "enabled, on every node");
         }
         KeyCommand::Disable { key_id, all_regions: false } => {
-            change!(client, disable_key, v1::DisableKeyRequest { key_id });
+            waiting(client.call(v1::DisableKeyRequest { key_id })).await?;
             print_done(format, "disabled: every node rejects it");
         }
         KeyCommand::ScheduleDeletion { key_id, days } => {
             let request =
                 v1::ScheduleKeyDeletionRequest { key_id, pending_window_in_days: Some(days) };
-            let response = change!(client, schedule_key_deletion, request);
+            let response = waiting(client.call(request)).await?;
             print_fields(
                 format,
                 &[
@@ -511,18 +485,18 @@ pub async fn key(
             );
         }
         KeyCommand::CancelDeletion { key_id } => {
-            change!(client, cancel_key_deletion, v1::CancelKeyDeletionRequest { key_id });
+            waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;
             print_done(format, "cancelled: the key is disabled; `keyward key enable` enables it");
         }
         KeyCommand::Deletion(DeletionCommand::Status { key_id }) => {
             let request = v1::GetKeyDeletionStatusRequest { key_id };
-            show_deletion(format, query!(client, get_key_deletion_status, request));
+            show_deletion(format, waiting(client.call(request)).await?);
         }
         KeyCommand::Rotate { key_id, without_regions } => {
             let waits_for_regions = key_id.contains("mrk-") && without_regions.is_empty();
             let absent = without_regions.join(", ");
             let request = v1::RotateKeyOnDemandRequest { key_id, without_regions };
-            let response = change!(client, rotate_key_on_demand, request);
+            let response = waiting(client.call(request)).await?;
             let mut message = if response.awaits_backup == Some(true) {
                 "started: the new material is used once a backup job has stored it (`keyward backup \
                  status`)"
@@ -547,25 +521,25 @@ pub async fn key(
         KeyCommand::EnableRotation { key_id, days } => {
             let request =
                 v1::EnableKeyRotationRequest { key_id, rotation_period_in_days: Some(days) };
-            change!(client, enable_key_rotation, request);
+            waiting(client.call(request)).await?;
             print_done(format, &format!("rotates every {days} days"));
         }
         KeyCommand::DisableRotation { key_id } => {
-            change!(client, disable_key_rotation, v1::DisableKeyRotationRequest { key_id });
+            waiting(client.call(v1::DisableKeyRotationRequest { key_id })).await?;
             print_done(format, "no longer rotates automatically");
         }
         KeyCommand::Tag { key_id, tags: pairs } => {
-            change!(client, tag_resource, v1::TagResourceRequest { key_id, tags: tags(pairs) });
+            waiting(client.call(v1::TagResourceRequest { key_id, tags: tags(pairs) })).await?;
             print_done(format, "tagged");
         }
         KeyCommand::Untag { key_id, names } => {
             let request = v1::UntagResourceRequest { key_id, tag_keys: names };
-            change!(client, untag_resource, request);
+            waiting(client.call(request)).await?;
             print_done(format, "untagged");
         }
         KeyCommand::Tags { key_id } => {
             let request = v1::ListResourceTagsRequest { key_id, limit: None, marker: None };
-            let response = query!(client, list_resource_tags, request);
+            let response = waiting(client.call(request)).await?;
             let rows: Vec<Vec<Value>> = response
                 .tags
                 .into_iter()
@@ -627,7 +601,7 @@ fn print_result(format: Format, fields: &[(&str, Value)]) {
 }
 
 async fn last_usage(client: &Client, format: Format, key_id: String) -> Result<(), Failure> {
-    let response = query!(client, get_key_last_usage, v1::GetKeyLastUsageRequest { key_id });
+    let response = waiting(client.call(v1::GetKeyLastUsageRequest { key_id })).await?;
     let last = response.key_last_usage.unwrap_or_default();
     print_fields(
         format,
@@ -647,14 +621,14 @@ async fn last_usage(client: &Client, format: Format, key_id: String) -> Result<(
 
 async fn rotations(client: &Client, format: Format, key_id: String) -> Result<(), Failure> {
     let request = v1::GetKeyRotationStatusRequest { key_id: key_id.clone() };
-    let status = query!(client, get_key_rotation_status, request);
+    let status = waiting(client.call(request)).await?;
     let request = v1::ListKeyRotationsRequest {
         key_id,
         include_key_material: Some("ALL_KEY_MATERIAL".to_owned()),
         limit: Some(1000),
         marker: None,
     };
-    let response = query!(client, list_key_rotations, request);
+    let response = waiting(client.call(request)).await?;
     if format == Format::Table {
         match (status.key_rotation_enabled, status.rotation_period_in_days) {
             (true, Some(days)) => outln!(

@@ -65,3 +65,8 @@ pub use regions::{RegionCommand, add as add_region, peer_bundle, status as regio
 pub use secrets::SecretsCommand;
 pub use signals::on_stop_signal;
 pub use usage::UsageCommand;
+
+/// Shows a spinner while a call takes long.
+async fn waiting<T: Send>(call: keyward_env::BoxFuture<'_, T>) -> T {
+    keyward_terminal::with_spinner("waiting for the Region", call).await
+}

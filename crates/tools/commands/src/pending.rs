@@ -6,7 +6,8 @@ use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
-use keyward_client::CallError;
+use keyward_client::DetailedError;
+use keyward_model::Reason;
 use keyward_terminal::{Failure, NewFile};
 use rustix::fs::OFlags;
 use zeroize::Zeroizing;
@@ -50,9 +51,9 @@ impl PendingFile {
     }
 
     /// Keeps `content` if the call waits for approval. Returns the failure of the command.
-    pub fn keep(&self, content: &[u8], error: CallError) -> Failure {
+    pub fn keep(&self, content: &[u8], error: DetailedError) -> Failure {
         if self.content.is_none()
-            && error.message.contains("approval id")
+            && matches!(error.reason(), Reason::ApprovalPending | Reason::ApprovalDenied)
             && let Err(failure) =
                 NewFile::open(&self.path, 0o600).and_then(|new| new.write(content))
         {

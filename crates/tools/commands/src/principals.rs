@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use keyward_client::{CallError, Client, Retry};
+use keyward_client::{Client, DetailedError};
 use keyward_proto::v1;
 use keyward_terminal::output::{
     Format, date, objects, outln, print_done, print_fields, print_list,
@@ -171,15 +171,10 @@ pub async fn principal(
                 certificate_signing_request: files.as_ref().map(|files| files.request.clone()),
                 validity_in_days: Some(days),
             };
-            let created = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.create_principal(r).await
-                })
-                .await
-                .map_err(|error| match &files {
-                    Some(files) => files.rejected(error),
-                    None => error.into(),
-                })?;
+            let created = client.call(request).await.map_err(|error| match &files {
+                Some(files) => files.rejected(error),
+                None => error.into(),
+            })?;
             if let (Some(files), Some(der)) = (files, created.certificate) {
                 let done = files.write(&der)?;
                 if format == Format::Table {
@@ -195,12 +190,7 @@ pub async fn principal(
                 certificate_signing_request: files.request.clone(),
                 validity_in_days: Some(days),
             };
-            let issued = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.issue_certificate(r).await
-                })
-                .await
-                .map_err(|error| files.rejected(error))?;
+            let issued = client.call(request).await.map_err(|error| files.rejected(error))?;
             print_done(format, &files.write(&issued.certificate)?);
         }
         PrincipalCommand::List => {
@@ -221,51 +211,33 @@ pub async fn principal(
         }
         PrincipalCommand::Certificates { arn } => {
             let request = v1::ListCertificateFamiliesRequest { arn };
-            let response = client
-                .operator(Retry::Safe, request, |mut c, r| async move {
-                    c.list_certificate_families(r).await
-                })
-                .await?;
+            let response = client.call(request).await?;
             print_families(format, &response.families);
         }
         PrincipalCommand::Disable { arn, wait } => {
             let request = v1::DisablePrincipalRequest { arn };
-            let response = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.disable_principal(r).await
-                })
-                .await?;
+            let response = client.call(request).await?;
             wait.report(client, format, &response.change, "disabled").await?;
         }
         PrincipalCommand::Enable { arn, wait } => {
             let request = v1::EnablePrincipalRequest { arn };
-            let response = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.enable_principal(r).await
-                })
-                .await?;
+            let response = client.call(request).await?;
             wait.report(client, format, &response.change, "enabled").await?;
         }
         PrincipalCommand::Revoke { arn, serial, wait } => {
             let request = v1::RevokeCertificateRequest { arn, serial_number: serial };
-            let response = client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.revoke_certificate(r).await
-                })
-                .await?;
+            let response = client.call(request).await?;
             wait.report(client, format, &response.change, "revoked").await?;
         }
     }
     Ok(())
 }
 
-pub async fn all_principals(client: &Client) -> Result<Vec<v1::Principal>, CallError> {
+pub async fn all_principals(client: &Client) -> Result<Vec<v1::Principal>, DetailedError> {
     let (mut principals, mut marker) = (Vec::new(), None);
     loop {
         let request = v1::ListPrincipalsRequest { limit: Some(1000), marker };
-        let page = client
-            .operator(Retry::Safe, request, |mut c, r| async move { c.list_principals(r).await })
-            .await?;
+        let page = client.call(request).await?;
         principals.extend(page.principals);
         marker = page.next_marker;
         if marker.is_none() {

@@ -1,7 +1,8 @@
 //! `keyward quota`: limits the calls of an account, a principal or a custom key store.
 
 use clap::{Args, Subcommand};
-use keyward_client::{CallError, Client, Retry};
+use futures_util::TryFutureExt;
+use keyward_client::{Client, DetailedError, Retry};
 use keyward_env::BoxFuture;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, print_done, print_fields, print_list};
@@ -188,10 +189,7 @@ pub async fn quota(
                     .next("add --limit CALLS/s, or omit --burst"));
             }
             let request = v1::SetQuotaRequest { name: Some(name.to_proto()), limits };
-            let set = connect
-                .operator()?
-                .quota(Retry::IfUnsent, request, |mut c, r| async move { c.set_quota(r).await })
-                .await?;
+            let set = connect.operator()?.call(request).await?;
             print_quota(format, &set.quota.unwrap_or_default());
         }
         QuotaCommand::Get { name } => {
@@ -210,10 +208,7 @@ pub async fn quota(
         }
         QuotaCommand::Delete { name } => {
             let request = v1::DeleteQuotaRequest { name: Some(name.to_proto()) };
-            connect
-                .operator()?
-                .quota(Retry::IfUnsent, request, |mut c, r| async move { c.delete_quota(r).await })
-                .await?;
+            connect.operator()?.call(request).await?;
             print_done(format, "deleted: calls no longer count against it");
         }
         QuotaCommand::Budget(command) => budget(&connect.operator()?, format, command).await?,
@@ -222,13 +217,7 @@ pub async fn quota(
         QuotaCommand::Plan => print_plan(&connect.operator()?, format).await?,
         QuotaCommand::Profile(ProfileCommand::List) => {
             let request = v1::ListQuotaProfilesRequest {};
-            let listed =
-                connect
-                    .operator()?
-                    .quota(Retry::Safe, request, |mut c, r| async move {
-                        c.list_quota_profiles(r).await
-                    })
-                    .await?;
+            let listed = connect.operator()?.call(request).await?;
             let rows: Vec<_> = listed
                 .profiles
                 .into_iter()
@@ -238,12 +227,7 @@ pub async fn quota(
         }
         QuotaCommand::Profile(ProfileCommand::Apply { profile }) => {
             let request = v1::ApplyQuotaProfileRequest { profile: profile.clone() };
-            let applied = connect
-                .operator()?
-                .quota(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.apply_quota_profile(r).await
-                })
-                .await?;
+            let applied = connect.operator()?.call(request).await?;
             print_done(format, &format!("{} quotas of {profile} are in effect", applied.quotas));
         }
     }
@@ -252,17 +236,21 @@ pub async fn quota(
 
 pub(crate) async fn list_quotas(client: &Client) -> Result<Vec<v1::Quota>, Failure> {
     let request = v1::ListQuotasRequest {};
-    let listed = client
-        .quota(Retry::Safe, request, |mut c, r| async move { c.list_quotas(r).await })
-        .await?;
+    let listed = client.call(request).await?;
     Ok(listed.quotas)
 }
 
 /// Calls GetQuotaUsage, whose response can exceed the usual limit of gRPC.
-pub fn quota_usage(client: &Client) -> BoxFuture<'_, Result<v1::GetQuotaUsageResponse, CallError>> {
-    Box::pin(client.quota(Retry::Safe, v1::GetQuotaUsageRequest {}, |c, r| async move {
-        c.max_decoding_message_size(USAGE_BYTES_MAX).get_quota_usage(r).await
-    }))
+pub fn quota_usage(
+    client: &Client,
+) -> BoxFuture<'_, Result<v1::GetQuotaUsageResponse, DetailedError>> {
+    Box::pin(
+        client
+            .quota(Retry::Safe, v1::GetQuotaUsageRequest {}, |c, r| async move {
+                c.max_decoding_message_size(USAGE_BYTES_MAX).get_quota_usage(r).await
+            })
+            .err_into(),
+    )
 }
 
 async fn fetch_usage(client: &Client) -> Result<v1::GetQuotaUsageResponse, Failure> {

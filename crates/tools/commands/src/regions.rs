@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind, TokenFormat};
 use keyward_proto::v1;
@@ -208,18 +208,9 @@ fn fingerprint(bundle: &v1::PeerBundle) -> String {
     hex::encode(ring::digest::digest(&ring::digest::SHA256, &bundle.ca_certificate))
 }
 
-/// Calls an operation that changes something.
-macro_rules! change {
-    ($client:expr, $method:ident, $message:expr) => {
-        $client
-            .region(Retry::IfUnsent, $message, |mut c, r| async move { c.$method(r).await })
-            .await?
-    };
-}
-
 /// Returns this Region's peer bundle.
 pub async fn peer_bundle(client: &Client) -> Result<v1::GetPeerBundleResponse, Failure> {
-    Ok(change!(client, get_peer_bundle, v1::GetPeerBundleRequest {}))
+    Ok(client.call(v1::GetPeerBundleRequest {}).await?)
 }
 
 /// Approves another Region. Without `trust`, a new link is wide.
@@ -231,10 +222,10 @@ pub async fn add(
     let peer_bundle = Some(bundle);
     if trust.is_some() {
         let request = v1::AddNarrowRegionRequest { peer_bundle, trust };
-        return Ok(change!(client, add_narrow_region, request));
+        return Ok(client.call(request).await?);
     }
     let v1::AddRegionResponse { region, region_id, has_former_authority } =
-        change!(client, add_region, v1::AddRegionRequest { peer_bundle });
+        client.call(v1::AddRegionRequest { peer_bundle }).await?;
     Ok(v1::AddNarrowRegionResponse {
         region,
         region_id,
@@ -249,8 +240,7 @@ pub async fn status(
     change: Option<String>,
 ) -> Result<v1::DescribeRegionsResponse, Failure> {
     let request = v1::DescribeRegionsRequest { change };
-    let response =
-        client.region(Retry::Safe, request, |mut c, r| async move { c.describe_regions(r).await });
+    let response = client.call(request);
     Ok(response.await?)
 }
 
@@ -328,7 +318,7 @@ pub async fn region(
             let trust = trust.into_message();
             let request =
                 v1::TrustRegionRequest { region: region.clone(), trust: trust.clone(), wide };
-            let exposed = change!(client, trust_region, request).access_keys_to_replace;
+            let exposed = client.call(request).await?.access_keys_to_replace;
             trust::print(format, &region, trust.as_ref(), exposed.as_ref());
         }
         RegionCommand::Status { change, alarm } => {
@@ -341,7 +331,7 @@ pub async fn region(
         RegionCommand::Promote { lost, old_lost, force } => {
             let lost = lost.or(old_lost).unwrap_or_default();
             let request = v1::PromoteRegionRequest { lost: lost.clone(), force };
-            let promoted = change!(client, promote_region, request);
+            let promoted = client.call(request).await?;
             match format {
                 Format::Json => print_fields(format, &[("Keys", json!(promoted.keys))]),
                 Format::Table => outln!(
@@ -357,7 +347,7 @@ pub async fn region(
         }
         RegionCommand::Forget { region } => {
             let request = v1::ForgetRegionRequest { region: region.clone() };
-            change!(client, forget_region, request);
+            client.call(request).await?;
             print_done(
                 format,
                 &format!(
@@ -374,20 +364,18 @@ pub async fn region(
             history::dismiss(client, format, last_conflict).await?;
         }
         RegionCommand::Admit => {
-            change!(client, admit_region, v1::AdmitRegionRequest {});
+            client.call(v1::AdmitRegionRequest {}).await?;
             print_done(format, "multi-Region keys can be used");
         }
         RegionCommand::Report => {
             let request = v1::ListReconciliationsRequest {};
-            let response = client.region(Retry::Safe, request, |mut c, r| async move {
-                c.list_reconciliations(r).await
-            });
+            let response = client.call(request);
             show_report(format, &response.await?.reconciliations);
         }
         RegionCommand::Reconcile { key_id, decision, epoch } => {
             let (key, chosen) = (key_id.clone(), decision.clone());
             let request = v1::ReconcileRequest { key_id: key, decision: chosen, epoch };
-            let decided = change!(client, reconcile, request);
+            let decided = client.call(request).await?;
             match decided.separate_key_id {
                 Some(new_key_id) => print_fields(format, &[("KeyId", json!(new_key_id))]),
                 None => print_done(format, &format!("{key_id}: {decision}")),
@@ -401,7 +389,7 @@ pub async fn region(
 /// seconds. If `to` is this Region, withdraws the open offers instead.
 async fn fail_over(client: &Client, format: Format, to: String, wait: u64) -> Result<(), Failure> {
     let request = v1::FailOverRegionRequest { to: to.clone() };
-    let offered = change!(client, fail_over_region, request).keys;
+    let offered = client.call(request).await?.keys;
     if status(client, None).await?.region == to {
         match format {
             Format::Json => print_fields(format, &[("Withdrawn", json!(offered))]),

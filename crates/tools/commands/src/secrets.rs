@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Subcommand;
-use keyward_client::{CallError, Client, Retry};
+use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, objects, outln, print_json, print_list};
@@ -63,11 +63,9 @@ impl SecretsCommand {
     }
 }
 
-async fn last_replacement(client: &Client) -> Result<Option<v1::SecretReplacement>, CallError> {
+async fn last_replacement(client: &Client) -> Result<Option<v1::SecretReplacement>, DetailedError> {
     let request = v1::GetSecretReplacementRequest {};
-    let response = client
-        .secrets(Retry::Safe, request, |mut c, r| async move { c.get_secret_replacement(r).await })
-        .await?;
+    let response = client.call(request).await?;
     Ok(response.last)
 }
 
@@ -77,9 +75,7 @@ async fn begin(client: &Client, number: u64, is_confirmed: bool) -> Result<(), F
     }
     let request = v1::ReplaceSecretsRequest { number };
     // A repeated call would need another approval.
-    client
-        .secrets(Retry::IfUnsent, request, |mut c, r| async move { c.replace_secrets(r).await })
-        .await?;
+    client.call(request).await?;
     Ok(())
 }
 
@@ -89,9 +85,7 @@ async fn confirm(client: &Client) -> Result<(), Failure> {
             .next("run this on a terminal, or pass --yes"));
     }
     let request = v1::ClusterStatusRequest {};
-    let status = client
-        .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
-        .await?;
+    let status = client.call(request).await?;
     errln!("These nodes of {} get new secrets. Remove any that you distrust first:", status.region);
     for node in &status.nodes {
         errln!("  node {} at {}", node.node_id, node.address);
@@ -124,17 +118,11 @@ async fn after_automatic_steps(client: &Client) -> Result<Option<v1::SecretRepla
     }
 }
 
-async fn exposed_rows(client: &Client) -> Result<Vec<Vec<Value>>, CallError> {
+async fn exposed_rows(client: &Client) -> Result<Vec<Vec<Value>>, DetailedError> {
     let (mut rows, mut marker) = (Vec::new(), None);
     loop {
         let request = v1::ListExposedSecretsRequest { marker };
-        let page = client
-            .secrets(
-                Retry::Safe,
-                request,
-                |mut c, r| async move { c.list_exposed_secrets(r).await },
-            )
-            .await?;
+        let page = client.call(request).await?;
         rows.extend(
             page.secrets.iter().map(|one| {
                 vec![json!(one.kind), json!(one.id), json!(one.owner), json!(one.action)]

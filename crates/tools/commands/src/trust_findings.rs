@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
-use keyward_client::{CallError, Client};
-use serde_json::Value;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_client::{Client, DetailedError};
 
-use crate::access::{Request, items, text};
+use crate::access::Request;
 
 #[derive(Default)]
 pub struct TrustFindings {
@@ -16,31 +16,12 @@ pub struct TrustFindings {
 }
 
 impl TrustFindings {
-    pub async fn fetch(client: &Client) -> Result<Self, CallError> {
-        let (mut found, mut page) = (Self::default(), Value::Null);
-        loop {
-            let request = Request::new("LintPolicies")
-                .with("PolicyType", "trust")
-                .optional("Marker", page["Marker"].as_str());
-            let (action, parameters) = request.into_parts();
-            page = serde_json::from_str(&Box::pin(client.call_action(&action, parameters)).await?)
-                .map_err(|error| CallError {
-                    code: None,
-                    message: format!("the response is no JSON: {error}"),
-                    retryable: false,
-                    outcome_unknown: false,
-                    throttle: None,
-                })?;
-            for (rule, roles) in [
-                ("open-shared-issuer", &mut found.open),
-                ("changes-with-upgrade", &mut found.changing),
-            ] {
-                let warnings = items(&page["Warnings"]).iter().filter(|one| one["Rule"] == rule);
-                roles.extend(warnings.map(|one| text(&one["Resource"]).to_owned()));
-            }
-            if !page["Marker"].is_string() {
-                return Ok(found);
-            }
-        }
+    pub async fn fetch(client: &Client) -> Result<Self, DetailedError> {
+        let request = Request::new(calls::LintPolicies).with(p::PolicyType, "trust");
+        let warnings = crate::access::all_pages(request, |page| client.act(page)).await?.warnings;
+        let roles = |rule: &str| {
+            warnings.iter().filter(|one| one.rule == rule).map(|one| one.resource.clone()).collect()
+        };
+        Ok(Self { open: roles("open-shared-issuer"), changing: roles("changes-with-upgrade") })
     }
 }

@@ -128,9 +128,7 @@ pub async fn upgrade(
     command: UpgradeCommand,
 ) -> Result<(), Failure> {
     let request = v1::ClusterStatusRequest {};
-    let mut status = client
-        .operator(Retry::Safe, request, |mut c, r| async move { c.cluster_status(r).await })
-        .await?;
+    let mut status = client.call(request).await?;
     if let UpgradeCommand::Finalize { yes } = command {
         let before = Versions(&status).region();
         status.region_version = finalize(client, &Versions(&status), yes).await?;
@@ -178,9 +176,7 @@ async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result
         }
     }
     let request = v1::FinalizeUpgradeRequest { region_version: available };
-    let finalized = client
-        .operator(Retry::Safe, request, |mut c, r| async move { c.finalize_upgrade(r).await })
-        .await?;
+    let finalized = client.call_with(Retry::Safe, request).await?;
     Ok(finalized.region_version)
 }
 

@@ -1,6 +1,7 @@
 //! `keyward usage`: the calls and keys of a period, and what AWS would have charged.
 
 use clap::{Args, Subcommand};
+use keyward_api::actions::{calls, parameters as p};
 use keyward_model::{AccountId, Timestamp};
 use keyward_terminal::output::{Format, outln, print_list, write, write_error};
 use keyward_terminal::{ConnectArgs, Failure};
@@ -86,30 +87,28 @@ impl UsageCommand {
 impl ReportArgs {
     async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
         let month_end = self.month.map(|first| Hour::of(first).month().end);
-        let request = Request::new("GetUsage")
-            .with("GroupBy", &self.by)
-            .optional("KeyId", self.key_id)
-            .optional("Principal", self.principal)
-            .optional("Since", self.since.or(self.month).map(Hour::of))
-            .optional("Until", self.until.map(Hour::at_or_after).or(month_end));
-        let mut response =
-            Actions::as_operator(connect, self.account)?.all_pages(request, "Rows").await?;
-        let report: Report =
-            serde::Deserialize::deserialize(&response).map_err(Failure::from_error)?;
-        let gaps: Vec<Gap> = serde::Deserialize::deserialize(&response["NotCovered"]).unwrap_or_else(|_| {
-            let nodes = &response["MissingNodes"];
+        let request = Request::new(calls::GetUsage)
+            .with(p::GroupBy, &self.by)
+            .optional(p::KeyId, self.key_id)
+            .optional(p::Principal, self.principal)
+            .optional(p::Since, self.since.or(self.month).map(Hour::of))
+            .optional(p::Until, self.until.map(Hour::at_or_after).or(month_end));
+        let mut report = Actions::as_operator(connect, self.account)?.all_pages(request).await?;
+
+        let gaps = report.not_covered.take().unwrap_or_else(|| {
+let nodes = json!(report.missing_nodes);
             let why = format!(
                 "the node's version does not say what a report lacks. Nodes that did not respond: {nodes}"
             );
             vec![Gap::new(GapKind::Unknown, None, why)]
         });
-        response["NotCovered"] = json!(gaps);
+        report.not_covered = Some(gaps.clone());
         match connect.output {
             _ if self.csv => {
                 write(&to_csv(&report, &gaps)?).map_err(|error| write_error(&error))?
             }
-            Format::Json => outln!("{response:#}"),
-            Format::Table => print_table(&self.by, &report, &response["Rows"]),
+            Format::Json => outln!("{:#}", json!(report)),
+            Format::Table => print_table(&self.by, &report),
         }
         self.strictness.report(&gaps)
     }
@@ -143,7 +142,7 @@ fn dollars(amount: f64) -> String {
     if amount == 0.0 || amount >= 1.0 { format!("${amount:.2}") } else { format!("${amount:.6}") }
 }
 
-fn print_table(by: &str, report: &Report, json_rows: &Value) {
+fn print_table(by: &str, report: &Report) {
     let row = |name: &str, of: &Figures| -> Vec<Value> {
         let key_months = format!("{:.3}", of.key_months);
         vec![
@@ -157,11 +156,9 @@ fn print_table(by: &str, report: &Report, json_rows: &Value) {
         ]
     };
     let total = &report.total;
-    let rows = report.rows.iter().enumerate().map(|(index, one)| {
-        match json_rows[index]["Alias"].as_str() {
-            Some(alias) => row(&format!("{} ({alias})", one.name), &one.figures),
-            None => row(&one.name, &one.figures),
-        }
+    let rows = report.rows.iter().map(|one| match &one.alias {
+        Some(alias) => row(&format!("{} ({alias})", one.name), &one.figures),
+        None => row(&one.name, &one.figures),
     });
     let heading = by[..1].to_uppercase() + &by[1..];
     let columns = [&heading, "Calls", "Denied", "Throttled", "Failed", "KeyMonths", "Cost"];

@@ -4,41 +4,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use keyward_api::actions::Call;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::OwnPermission;
 use keyward_client::Client;
 use keyward_commands::Request;
-use serde_json::Value;
+use keyward_env::BoxFuture;
 
 use crate::credentials::{Credential, Profile};
 use crate::problem::Problem;
-
-/// Calls an RPC that changes nothing, as in `ask!(actor, key.describe_key, request).await`.
-macro_rules! ask {
-    ($actor:expr, $service:ident.$method:ident, $request:expr) => {
-        call!(Safe, $actor, $service.$method, $request)
-    };
-}
-
-/// Like `ask!`, for an RPC that changes something.
-macro_rules! change {
-    ($actor:expr, $service:ident.$method:ident, $request:expr) => {
-        call!(IfUnsent, $actor, $service.$method, $request)
-    };
-}
-
-macro_rules! call {
-    ($retry:ident, $actor:expr, $service:ident.$method:ident, $request:expr) => {{
-        let (actor, request): (&$crate::actor::Actor, _) = ($actor, $request);
-        let call: keyward_env::BoxFuture<'_, Result<_, $crate::problem::Problem>> =
-            Box::pin(async move {
-                let retry = keyward_client::Retry::$retry;
-                let client = actor.client()?;
-                Ok(client
-                    .$service(retry, request, |mut c, r| async move { c.$method(r).await })
-                    .await?)
-            });
-        call
-    }};
-}
 
 /// A credential during one request.
 pub(crate) struct Actor {
@@ -58,7 +32,7 @@ pub(crate) enum May {
 }
 
 /// What a caller may do, by the names of actions.
-pub(crate) struct Permissions(Value);
+pub(crate) struct Permissions(BTreeMap<String, OwnPermission>);
 
 impl Actor {
     pub fn new(credential: Arc<Credential>) -> Self {
@@ -80,12 +54,16 @@ impl Actor {
     }
 
     /// Calls an action of IAM, STS or Keyward.
-    pub fn call(&self, request: Request) -> keyward_env::BoxFuture<'_, Result<Value, Problem>> {
-        Box::pin(async move {
-            let (action, parameters): (String, BTreeMap<_, _>) = request.into_parts();
-            let json = self.client()?.call_action(&action, parameters).await?;
-            serde_json::from_str(&json).map_err(Problem::unreadable)
-        })
+    pub fn call<A: Call>(
+        &self,
+        request: Request<A>,
+    ) -> BoxFuture<'_, Result<A::Response, Problem>> {
+        Box::pin(async move { Ok(self.client()?.act(request).await?) })
+    }
+
+    /// Calls an RPC.
+    pub async fn rpc<R: keyward_proto::Unary>(&self, request: R) -> Result<R::Response, Problem> {
+        Ok(self.client()?.call(request).await?)
     }
 
     /// Asks which of these actions, such as `kms:DisableKey`, the caller may take. Unlike an
@@ -95,21 +73,19 @@ impl Actor {
         key: Option<&str>,
         actions: &[&str],
     ) -> Result<Permissions, Problem> {
-        let request = Request::new("CheckPermissions").optional("KeyId", key);
-        let mut found = self.call(request.list("Actions", actions)).await?;
-        Ok(Permissions(found["Permissions"].take()))
+        let request = Request::new(calls::CheckPermissions).optional(p::KeyId, key);
+        let found = self.call(request.list(p::Actions, actions)).await?;
+        Ok(Permissions(found.permissions))
     }
 }
 
 impl Permissions {
     pub fn of(&self, action: &str) -> May {
-        let found = &self.0[action];
-        match found["Allowed"].as_bool() {
-            Some(true) if found["NeedsApproval"] == true => May::WithApproval,
-            Some(true) => May::Yes,
-            _ => May::No(
-                found["Reason"].as_str().map_or(format!("You lack {action}."), str::to_owned),
-            ),
+        match self.0.get(action) {
+            Some(found) if !found.allowed => May::No(found.reason.clone()),
+            Some(found) if found.needs_approval => May::WithApproval,
+            Some(_) => May::Yes,
+            None => May::No(format!("You lack {action}.")),
         }
     }
 }

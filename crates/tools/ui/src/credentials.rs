@@ -1,18 +1,17 @@
 //! The clients of the person who runs the console. They follow changes of their files, so that a
 //! renewed certificate needs no restart.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use keyward_api::actions::calls;
 use keyward_authority::{Subject, subject_of};
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_terminal::{ConnectArgs, Failure};
 use parking_lot::Mutex;
-use serde_json::Value;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::html::times;
@@ -151,19 +150,19 @@ impl Credential {
         if RealEnv.boot_now() < self.profile.lock().1 {
             return;
         }
-        let call = Box::pin(client.call_action("CheckPermissions", BTreeMap::new()));
-        let response = RealEnv.timeout(PROFILE_TIMEOUT, call).await.and_then(Result::ok);
-        let found = response.and_then(|json| serde_json::from_str::<Value>(&json).ok());
+        let call = Box::pin(client.act(keyward_commands::Request::new(calls::CheckPermissions)));
+        let found = RealEnv.timeout(PROFILE_TIMEOUT, call).await.and_then(Result::ok);
+
         let Some(found) = found else {
             self.profile.lock().1 = RealEnv.boot_now() + PROFILE_TIMEOUT * 2;
             return;
         };
-        let text = |name: &str| found[name].as_str().map(str::to_owned);
-        let now = times::parse(&found["Time"]);
+
+        let now = times::parse(found.time.as_deref());
         let profile = Profile {
-            arn: text("Arn"),
-            region: text("Region"),
-            is_operator: found["IsOperator"].as_bool(),
+            arn: Some(found.arn),
+            region: Some(found.region),
+            is_operator: Some(found.is_operator),
             clock_offset_ms: now.map_or(0, |now| now - RealEnv.wall_now_ms()),
         };
         *self.profile.lock() = (profile, RealEnv.boot_now() + PROFILE_LIFETIME);

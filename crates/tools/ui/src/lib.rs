@@ -14,7 +14,6 @@
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
-#[macro_use]
 mod actor;
 mod assets;
 mod command;

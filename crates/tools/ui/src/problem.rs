@@ -3,8 +3,8 @@
 use std::fmt::Display;
 
 use http::StatusCode;
-use keyward_client::CallError;
-use keyward_commands::audit::account_events::FetchError;
+use keyward_client::DetailedError;
+use keyward_model::Reason;
 use keyward_terminal::Failure;
 use maud::{Markup, Render, html};
 
@@ -25,7 +25,8 @@ struct Details {
     /// The name of the Region's error.
     code: Option<String>,
     link: Option<(&'static str, Link)>,
-    waits_for_approval: bool,
+    reason: Reason,
+    subject: Option<String>,
 }
 
 /// Why the two-person rule has refused a call.
@@ -38,16 +39,13 @@ pub(crate) enum Unapproved<'a> {
 
 impl<'a> Unapproved<'a> {
     /// Reads the message of a denial.
-    pub fn of(message: &'a str) -> Option<Self> {
-        let denied = id_after(message, " has denied approval id ").map(|_| Self::Denied);
-        denied.or(id_after(message, "it needs a second person: approval id ").map(Self::Pending))
+    pub fn of((reason, id): (Reason, Option<&'a str>)) -> Option<Self> {
+        match reason {
+            Reason::ApprovalPending => id.map(Self::Pending),
+            Reason::ApprovalDenied => Some(Self::Denied),
+            _ => None,
+        }
     }
-}
-
-/// Returns the id that follows the last `label` in a message.
-fn id_after<'a>(message: &'a str, label: &str) -> Option<&'a str> {
-    let rest = message.rsplit_once(label)?.1;
-    rest.split(|c: char| !c.is_ascii_hexdigit() && c != '-').next().filter(|id| id.len() >= 16)
 }
 
 fn sentence(text: &str) -> String {
@@ -93,7 +91,7 @@ impl Problem {
         let message = format!("This step has not taken effect. Its approval id is {id}.");
         let mut problem =
             Self::new(StatusCode::FORBIDDEN, "A second person must approve this", message);
-        problem.details.waits_for_approval = true;
+        problem.details.reason = Reason::ApprovalPending;
         problem
             .next("Give the id to an approver. Once the request is approved, repeat this step.")
             .link("Show the request", Link::to("/approvals").then(id))
@@ -110,10 +108,9 @@ impl Problem {
     }
 
     pub fn unusable_credential(failure: &Failure) -> Self {
-        let error = &failure.to_json()["Error"];
-        let message = error["Message"].as_str().unwrap_or_default();
+        let message = failure.message();
         Self::new(StatusCode::FORBIDDEN, "Your credentials cannot be used", message)
-            .next(error["Next"].as_str().unwrap_or("Correct the files, and reload this page."))
+            .next(failure.hint().unwrap_or("Correct the files, and reload this page."))
     }
 
     pub fn unreadable(error: impl Display) -> Self {
@@ -148,6 +145,14 @@ impl Problem {
         &self.details.message
     }
 
+    pub fn reason(&self) -> Reason {
+        self.details.reason
+    }
+
+    pub fn subject(&self) -> Option<&str> {
+        self.details.subject.as_deref()
+    }
+
     /// Returns the name of the Region's error, such as `NotFoundException`.
     pub fn code(&self) -> Option<&str> {
         self.details.code.as_deref()
@@ -173,7 +178,7 @@ impl Problem {
 impl Render for Problem {
     fn render(&self) -> Markup {
         let tone = match self.status {
-            _ if self.details.waits_for_approval => Tone::Warning,
+            _ if self.reason() == Reason::ApprovalPending => Tone::Warning,
             StatusCode::FORBIDDEN if self.code().is_none() => Tone::Neutral,
             _ => Tone::Bad,
         };
@@ -186,24 +191,21 @@ impl Render for Problem {
     }
 }
 
-impl From<FetchError> for Problem {
-    fn from(error: FetchError) -> Self {
-        match error {
-            FetchError::Call(error) => error.into(),
-            FetchError::Unreadable => Self::unreadable("it has another form"),
-        }
+impl From<Failure> for Problem {
+    fn from(failure: Failure) -> Self {
+        Self::unreadable(failure.message())
     }
 }
 
-impl From<CallError> for Problem {
-    fn from(error: CallError) -> Self {
+impl From<DetailedError> for Problem {
+    fn from(error: DetailedError) -> Self {
         use StatusCode as S;
-        let is_of_old_node = error.message.starts_with("there is no method")
+        let is_of_old_node = error.reason() == Reason::UnknownMethod
             || error.code.as_deref() == Some("UnknownOperationException");
         let (status, title) = match error.code.as_deref() {
             _ if error.outcome_unknown => (S::GATEWAY_TIMEOUT, "The outcome is unknown"),
             _ if is_of_old_node => (S::NOT_IMPLEMENTED, "The node is too old for this page"),
-            None if error.message.contains("certificate") => {
+            None if error.concerns_certificate() => {
                 (S::FORBIDDEN, "A certificate was not accepted")
             }
             None => (S::BAD_GATEWAY, "The Region does not respond"),
@@ -222,10 +224,12 @@ impl From<CallError> for Problem {
         };
         let mut problem = Self::new(status, title, error.message.clone());
         problem.details.code.clone_from(&error.code);
+        (problem.details.reason, problem.details.subject) =
+            (error.reason(), error.subject().map(str::to_owned));
         if is_of_old_node {
             return problem.next("Upgrade all nodes to the version of this console.");
         }
-        match Unapproved::of(&error.message).filter(|_| status == S::FORBIDDEN) {
+        match Unapproved::of((error.reason(), error.subject())) {
             Some(Unapproved::Pending(id)) => return Self::needs_approval(id),
             Some(Unapproved::Denied) => {
                 return Self { title: "The second person has denied this", ..problem }
@@ -233,12 +237,11 @@ impl From<CallError> for Problem {
             }
             None => {}
         }
-        if let Some(id) = id_after(&error.message, "request id ").filter(|_| status == S::FORBIDDEN)
-        {
+        if let Some(id) = error.subject().filter(|_| error.reason() == Reason::Denied) {
             let explanation = Link::to("/audit/requests").then(id);
             problem = problem.link("Explain this denial", explanation);
         }
-        match Failure::from(error).to_json()["Error"]["Next"].as_str() {
+        match Failure::from(error).hint() {
             Some(next) => problem.next(next),
             None if status == S::TOO_MANY_REQUESTS => problem.next("Wait a moment, and try again."),
             None => problem,

@@ -5,6 +5,7 @@ use crate::grant::GrantSearch;
 use crate::matcher::Match;
 use crate::text::shorten;
 use crate::{ConditionKey, GrantConstraint, GrantOperations, GrantUse, PolicyType};
+use keyward_model::ground::{Ground, Part};
 
 const PAIRS_BYTES_MAX: usize = 170;
 
@@ -14,7 +15,7 @@ impl Explainer<'_, '_> {
         let search = GrantSearch::new(self.request)?;
         let (_, terms) =
             search.candidates(&self.matcher).find(|(_, terms)| terms.label == *label)?;
-        let mut text = format!("{label} allows {} for {}", self.action, terms.grantee);
+
         let mut clauses = Vec::new();
         if search.matches_source(terms, &self.matcher) == Match::Maybe {
             clauses.push(describe_source(terms.source_arn.as_deref()));
@@ -22,10 +23,16 @@ impl Explainer<'_, '_> {
         if search.matches_constraint(terms, &self.matcher) == Match::Maybe {
             clauses.push(describe(terms.constraint.as_ref()));
         }
-        if !clauses.is_empty() {
-            text += &format!(" if {}", clauses.join(" and "));
-        }
-        Some(Finding::new(PolicyType::Resource, &(text + ".")))
+        Some(Finding::of(
+            PolicyType::Resource,
+            Ground {
+                label: label.clone(),
+                actions: self.action.clone(),
+                grantee: terms.grantee.clone(),
+                detail: clauses.join(" and "),
+                ..Part::Allows.into()
+            },
+        ))
     }
 
     /// Describes grants that name the caller but do not apply. Grants of the operation come first.
@@ -61,8 +68,8 @@ impl Explainer<'_, '_> {
             } else {
                 return None;
             };
-            let text = format!("{} does not apply: it {reason}.", terms.label);
-            Some(Finding::new(PolicyType::Resource, &text))
+            let (label, detail) = (terms.label.clone(), format!("it {reason}."));
+            Some(Finding::of(PolicyType::Resource, Ground { label, detail, ..Part::Misses.into() }))
         });
         findings.take_while(|_| !self.matcher.is_exhausted()).take(EXAMPLES_MAX).collect()
     }

@@ -1,5 +1,6 @@
 //! Findings about statements.
 
+use keyward_model::ground::{Ground, Part, UNKNOWN_VALUE};
 use std::sync::Arc;
 
 use super::{EXAMPLES_MAX, Explainer, Finding};
@@ -68,11 +69,6 @@ impl Explainer<'_, '_> {
 
     /// Describes a statement that applies, or that may apply.
     pub(super) fn describe(&self, policy_type: PolicyType, statement: &Statement) -> Finding {
-        let verb = if statement.is_allow { "allows" } else { "explicitly denies" };
-        let mut text = format!("{} {verb} {}", statement.label, self.action);
-        if self.evaluation.level(statement) == Some(Level::Account) {
-            text += " for the caller's account";
-        }
         let mut clauses = Vec::new();
         if self.evaluation.matches_resource(statement, &self.matcher) == Match::Maybe {
             clauses.push(format!("the resource satisfies {}", resources(statement)));
@@ -90,16 +86,17 @@ impl Explainer<'_, '_> {
         if conditions.len() > EXAMPLES_MAX {
             clauses.push(format!("{} more", conditions.len() - EXAMPLES_MAX));
         }
-        if !clauses.is_empty() {
-            text += &format!(" if {}", clauses.join(" and "));
-        }
-        text.push('.');
-        if !statement.is_allow && statement.principals.as_ref().is_some_and(|list| list.is_negated)
-        {
-            text += " NotPrincipal exempts a caller only if it names the account, the user or \
-                     role, and any session. A caller with a permissions boundary is never exempt.";
-        }
-        Finding::new(policy_type, &text)
+        let ground = Ground {
+            part: if statement.is_allow { Part::Allows } else { Part::Denies },
+            label: Arc::clone(&statement.label),
+            actions: self.action.clone(),
+            is_for_account: self.evaluation.level(statement) == Some(Level::Account),
+            grantee: String::new(),
+            detail: clauses.join(" and "),
+            has_exemptions: !statement.is_allow
+                && statement.principals.as_ref().is_some_and(|list| list.is_negated),
+        };
+        Finding::of(policy_type, ground)
     }
 
     /// Describes the Allows that almost apply.
@@ -122,7 +119,8 @@ impl Explainer<'_, '_> {
                 Mismatch::Action => format!("does not cover the action {}", self.action),
                 Mismatch::Principal => "covers only other principals".into(),
             };
-            Finding::new(policy_type, &format!("{} does not apply: it {reason}.", statement.label))
+            let (label, detail) = (Arc::clone(&statement.label), format!("it {reason}."));
+            Finding::of(policy_type, Ground { label, detail, ..Part::Misses.into() })
         })
     }
 
@@ -187,7 +185,7 @@ impl Explainer<'_, '_> {
             _ => false,
         };
         if !self.matcher.is_known(key) {
-            return "depends on the request".into();
+            return UNKNOWN_VALUE.into();
         }
         if belongs_to_other_side && self.request.is_cross_account() {
             return "private to the other account".into();

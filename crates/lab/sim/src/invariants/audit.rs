@@ -11,13 +11,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyward_audit::error_code;
+use keyward_model::Reason;
 use keyward_model::{ErrorCode, KmsError};
 
 use crate::audit_disk::{AuditDisk, AuditEntry, RequestId, parse};
 use crate::reference_model::ReferenceModel;
-
-/// The error message of a node that cannot record.
-const CANNOT_RECORD: &str = "this node cannot write its audit trail";
 
 /// How readers report missing and repeated sequence numbers.
 const NUMBERS_WRONG: [&str; 2] = ["records are missing", "out of order"];
@@ -46,7 +44,7 @@ pub struct AuditTrails {
 
 /// Returns what the record of a call must say. `None`: the call may have no record.
 fn expected(event: &str, failure: Option<&KmsError>) -> Option<AuditEntry> {
-    let unrecorded = |error: &KmsError| error.message.contains(CANNOT_RECORD);
+    let unrecorded = |error: &KmsError| error.reason() == Reason::CannotRecord;
     if failure.is_some_and(unrecorded) {
         return None;
     }
@@ -232,9 +230,9 @@ mod tests {
     #[test]
     fn a_node_that_cannot_record_rejects_the_call() {
         let code = ErrorCode::DependencyTimeoutException;
-        let rejected = KmsError::new(code, format!("{CANNOT_RECORD}: the disk is full"));
+        let rejected = KmsError::new(code, "the disk is full").because(Reason::CannotRecord);
         assert!(violations(Some(&rejected), "Encrypt").is_empty());
-        let wrong = KmsError::new(ErrorCode::NotFoundException, CANNOT_RECORD);
+        let wrong = KmsError::new(ErrorCode::NotFoundException, "").because(Reason::CannotRecord);
         assert_eq!(violations(Some(&wrong), "Encrypt").len(), 1);
     }
 

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_object_store::Store;
 use keyward_proto::v1;
@@ -213,8 +213,7 @@ impl Follower {
         let after = Some(message_of(self.reached.position().unwrap_or_default()));
         let read = async {
             let request = v1::ReadChangesRequest { after };
-            let call = client
-                .snapshot(Retry::Safe, request, |mut c, r| async move { c.read_changes(r).await });
+            let call = client.call(request);
             call.await.map_err(Failure::from)
         };
         let confirmed = async {

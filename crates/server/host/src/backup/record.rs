@@ -41,8 +41,7 @@ pub async fn record(
         has_recovery_key: header.has_recovery_key(),
         has_audit: report.problems.is_empty(),
     };
-    let call =
-        client.snapshot(Retry::Safe, request, |mut c, r| async move { c.record_backup(r).await });
+    let call = client.call_with(Retry::Safe, request);
     let v1::RecordBackupResponse { stored_ms, witnessed_ms } = call.await?;
     manifest.recorded = (stored_ms > 0).then(|| RecordedSnapshot { name: name.clone(), stored_ms });
     manifest.write(store).await.map(|()| witnessed_ms)
@@ -56,9 +55,7 @@ pub const fn message_of(JournalPosition { number, mark }: JournalPosition) -> v1
 pub async fn confirm(client: &Client, header: &Header) -> Result<(), Failure> {
     let Some(position) = header.position().map(message_of) else { return Ok(()) };
     let request = v1::ConfirmBackupRequest { position: Some(position) };
-    client
-        .snapshot(Retry::Safe, request, |mut c, r| async move { c.confirm_backup(r).await })
-        .await?;
+    client.call_with(Retry::Safe, request).await?;
     Ok(())
 }
 
@@ -88,8 +85,7 @@ pub async fn check_last(
     let mut began_history = false;
     for (stored_ms, position) in of_record.into_iter().chain(of_part) {
         let request = v1::CheckLastBackupRequest { stored_ms, position };
-        let call = client
-            .snapshot(Retry::Safe, request, |mut c, r| async move { c.check_last_backup(r).await });
+        let call = client.call_with(Retry::Safe, request);
         let checked = call.await?;
         has_returned |= checked.has_returned;
         began_history |= checked.began_history;

@@ -111,9 +111,7 @@ impl Retention {
             oldest_ms: listed.first().map_or(new.taken_ms, |oldest| oldest.taken_ms),
             kept_ms: kept_ms.filter(|ms| !is_open && (1..=KEPT_MS_MAX).contains(ms)),
         };
-        client
-            .snapshot(Retry::Safe, request, |mut c, r| async move { c.record_retention(r).await })
-            .await?;
+        client.call_with(Retry::Safe, request).await?;
         Ok(())
     }
 

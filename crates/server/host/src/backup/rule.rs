@@ -1,7 +1,6 @@
 //! `keyward backup rule` and `keyward backup status`.
 
 use clap::Subcommand;
-use keyward_client::Retry;
 use keyward_proto::v1;
 use keyward_terminal::output::{date, print_done, print_fields};
 use keyward_terminal::{ConnectArgs, Failure};
@@ -34,17 +33,14 @@ pub async fn set(connect: &ConnectArgs, command: RuleCommand) -> Result<(), Fail
         }
     };
     let (client, request) = (connect.operator()?, v1::SetBackupRuleRequest { enabled, reason });
-    client
-        .snapshot(Retry::IfUnsent, request, |mut c, r| async move { c.set_backup_rule(r).await })
-        .await?;
+    client.call(request).await?;
     print_done(connect.output, done);
     Ok(())
 }
 
 pub async fn status(connect: &ConnectArgs) -> Result<(), Failure> {
     let (client, request) = (connect.operator()?, v1::GetBackupStatusRequest {});
-    let call = client
-        .snapshot(Retry::Safe, request, |mut c, r| async move { c.get_backup_status(r).await });
+    let call = client.call(request);
     let status = call.await?;
     let time = |at: Option<prost_types::Timestamp>| json!(at.map(|at| date(Some(&at))));
     let fields = [

@@ -1,7 +1,7 @@
 //! The heads of audit chains that the Region has signed. With them, a rewritten copy is found offline.
 
 use keyward_audit::ChainHead;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_model::NodeId;
 use keyward_proto::v1;
@@ -19,8 +19,7 @@ fn head_in(header: &Header, node: NodeId) -> Option<ChainHead> {
 /// [`TrailRecord::signed`].
 pub async fn fetch(client: &Client, heads: &mut RegionHeads) -> Result<String, Failure> {
     let request = v1::SignAuditHeadsRequest {};
-    let call = client
-        .snapshot(Retry::Safe, request, |mut c, r| async move { c.sign_audit_heads(r).await });
+    let call = client.call(request);
     let signed = Part::parse(call.await?.part).map_err(Failure::from_error)?;
     for (node, chain) in &mut heads.chains {
         let head = head_in(signed.header(), *node).filter(|head| !chain.heads.contains(head));

@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyward_audit::{ChainHash, ChainHead, CommittedHeads, Filter, SegmentCopy, Verification};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_commands::audit::remote::{NodeRecords, RegionHeads, about_node};
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
@@ -189,9 +189,7 @@ impl NodeCopy<'_> {
         }
         // Only the header of the oldest segment has that hash.
         let request = v1::VerifyAuditTrailRequest { node_id: self.name.node, previous: None };
-        let call = self
-            .client
-            .audit(Retry::Safe, request, |mut c, r| async move { c.verify_audit_trail(r).await });
+        let call = self.client.call(request);
         let found: Verification =
             serde_json::from_str(&call.await?.json).map_err(Failure::from_error)?;
         Ok(found.start.unwrap_or_default())
@@ -206,10 +204,8 @@ impl NodeCopy<'_> {
             limit: Some(1),
             ..v1::QueryAuditTrailRequest::default()
         };
-        let call = self
-            .client
-            .audit(Retry::Safe, request, |mut c, r| async move { c.query_audit_trail(r).await });
-        Ok(call.await.map_err(|error| Failure::new(error.message))?.records.pop())
+        let call = self.client.call(request);
+        Ok(call.await.map_err(|error| Failure::new(&error.message))?.records.pop())
     }
 
     /// Copies the records after `last`, up to `end`, and returns the last one. A record that breaks

@@ -8,7 +8,7 @@ use clap::Args;
 use keyward_authority::{
     CERTIFICATE_BACKDATED_MS, Subject, requested_key, signing_request_for, subject_of,
 };
-use keyward_client::{Client, ClientConfig, Retry};
+use keyward_client::{Client, ClientConfig};
 use keyward_connection::{BootstrapError, BootstrapSecret};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
@@ -155,12 +155,7 @@ impl Claimant<'_> {
             certificate_signing_request: self.signing_request.clone(),
             validity_in_seconds: u32::try_from(old.not_after - old.issued).ok(),
         };
-        let new =
-            self.client(old)?
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.renew_certificate(r).await
-                })
-                .await?;
+        let new = self.client(old)?.call(request).await?;
         self.certificates(new.ca_certificate, new.certificate)
     }
 }

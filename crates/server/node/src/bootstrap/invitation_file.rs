@@ -80,7 +80,7 @@ impl InvitationFile {
         };
         let result = attempt.await;
         if let Err(failure) = &result {
-            self.problem = Some(failure.to_string().replace("\n  next:", ":"));
+            self.problem = Some(failure.on_one_line(": "));
             self.failed = Some((content, RealEnv.boot_now() + pause));
         }
         result.ok()

@@ -93,11 +93,7 @@ pub async fn recovery_key(
             let client = connect.operator()?;
             let fingerprint = fetch(&client).await?.ok_or_else(no_key)?.fingerprint;
             let request = v1::RemoveRecoveryKeyRequest { fingerprint: fingerprint.clone() };
-            client
-                .snapshot(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.remove_recovery_key(r).await
-                })
-                .await?;
+            client.call(request).await?;
             print_fields(format, &[("Removed", json!(fingerprint))]);
         }
         RecoveryKeyCommand::Pin { files, authority, force } => {
@@ -169,8 +165,7 @@ fn print_key(format: Format, key: Option<&v1::RecoveryKey>) {
 
 async fn fetch(client: &Client) -> Result<Option<v1::RecoveryKey>, Failure> {
     let request = v1::GetRecoveryKeyRequest {};
-    let call = client
-        .snapshot(Retry::Safe, request, |mut c, r| async move { c.get_recovery_key(r).await });
+    let call = client.call(request);
     Ok(call.await?.recovery_key)
 }
 
@@ -180,9 +175,7 @@ pub async fn register(client: &Client, public: &PublicPart) -> Result<(), Failur
         public_key: public.key.clone(),
         authority_sha256: public.pin.map(hex::encode),
     };
-    client
-        .snapshot(Retry::Safe, request, |mut c, r| async move { c.set_recovery_key(r).await })
-        .await?;
+    client.call_with(Retry::Safe, request).await?;
     Ok(())
 }
 

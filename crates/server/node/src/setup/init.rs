@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Args;
 use keyward_authority::{Authority, signing_request};
-use keyward_client::{Client, ClientConfig, Retry};
+use keyward_client::{Client, ClientConfig};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
@@ -165,12 +165,7 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
             outside_authorities: outside,
             purpose: None,
         };
-        let initialized =
-            client
-                .operator(Retry::IfUnsent, request, |mut c, r| async move {
-                    c.initialize_region(r).await
-                })
-                .await?;
+        let initialized = client.call(request).await?;
         if let Some(public) = &recovery {
             recovery_key::register(&client, public).await?;
         }

@@ -3,7 +3,7 @@
 use std::io::IsTerminal;
 use std::path::Path;
 
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind, TokenFormat};
 use keyward_model::Region;
@@ -25,9 +25,7 @@ const INVITATION: TokenFormat = TokenFormat { name: "invitation", prefix: "keywa
 pub async fn invite(client: &Client, format: Format, seconds: u32) -> Result<(), Failure> {
     check_secret_output()?;
     let request = v1::InviteRequest { valid_seconds: Some(seconds) };
-    let invited = client
-        .operator(Retry::IfUnsent, request, |mut c, r| async move { c.invite(r).await })
-        .await?;
+    let invited = client.call(request).await?;
     let (node, expires) = (invited.node_id, date(invited.expires.as_ref()));
     let invitation = encode(&invited);
     let if_lost = "the invitation is lost: run the command again for another one";

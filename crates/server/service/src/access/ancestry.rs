@@ -3,7 +3,7 @@
 
 use keyward_authority::Issuer;
 use keyward_env::sabotage::{Bug, on};
-use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_model::{ErrorCode, KmsError, Reason, Timestamp};
 use keyward_state::{
     AccessKey, Ancestor, Credential, EXPIRED_SESSION_KEPT_MS, PrincipalRef, Session, SessionKind,
     State,
@@ -35,14 +35,17 @@ fn check_session(state: &State, session: &Session, now: Timestamp) -> Result<(),
     }
     let check = |of: &PrincipalRef| match enabled_identity(state, of.home, &of.arn)? {
         known if known.principal.created == of.created => Ok(()),
-        _ => Err(reject(format!("the session has ended, because {} was deleted", of.arn))),
+        _ => Err(reject(format!("the session has ended, because {} was deleted", of.arn))
+            .because(Reason::SessionEnded)),
     };
     check(&session.principal)?;
     if let Some(identity) = &session.web_identity
         && !(on(Bug::ProviderKnownByArn)
             && state.entity(&identity.provider_home, &identity.provider).is_some())
     {
-        let ended = |reason| reject(format!("the session has ended, because {reason}"));
+        let ended = |reason| {
+            reject(format!("the session has ended, because {reason}")).because(Reason::SessionEnded)
+        };
         state.check_web_identity(identity).map_err(ended)?;
     }
     // A session of an earlier Region version records only the ends of its chain.
@@ -55,13 +58,15 @@ fn check_session(state: &State, session: &Session, now: Timestamp) -> Result<(),
         is_valid &= is_active(access_key);
     }
     if !is_valid {
-        return Err(reject(format!("this session of {} was revoked", session.principal.arn)));
+        return Err(reject(format!("this session of {} was revoked", session.principal.arn))
+            .because(Reason::SessionEnded));
     }
     match session.ancestors.iter().find(|one| has_ended(state, one)) {
         Some(ended) if !on(Bug::ChainCheckedAtEndsOnly) => Err(reject(format!(
             "the session has ended, because {} or its credential was deleted, disabled or revoked",
             ended.principal.arn
-        ))),
+        ))
+        .because(Reason::SessionEnded)),
         _ => Ok(()),
     }
 }

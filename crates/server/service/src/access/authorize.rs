@@ -323,7 +323,7 @@ impl<'a> Check<'a> {
     fn explain_policies(&self, budget: &Budget) -> Explanation {
         let mut explanation = budget.explain(&self.request());
         if self.account != self.requester.account() && self.policy.is_none() {
-            let finding = |text| Finding { side: Side::Resource, text };
+            let finding = |text| Finding::plain(Side::Resource, text);
             explanation.findings =
                 vec![finding(format!("{} never works across accounts.", self.action))];
             explanation.remedy =

@@ -4,7 +4,6 @@ use std::sync::atomic::AtomicI64;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keyward_api::actions::Handler;
 use keyward_api::{ActionRequest, Request};
 use keyward_audit::{Actor, TokenSubject};
 use keyward_authority::Issuer;
@@ -155,10 +154,8 @@ impl Caller {
     /// cause such calls, so they count against the signer's limits, and not the service's.
     #[must_use]
     pub fn asks_for_signer(&self, request: &ActionRequest) -> bool {
-        matches!(
-            request.action.handler,
-            Handler::AuthorizeRequest | Handler::CreateForwardAccessSession
-        ) && self.principal.kind() == EntityKind::Service
+        request.action.guards.payer == keyward_api::actions::Payer::Signer
+            && self.principal.kind() == EntityKind::Service
     }
 
     /// Returns the id of the caller's access key. None if the caller has a certificate.

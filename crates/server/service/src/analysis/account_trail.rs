@@ -1,12 +1,14 @@
 //! LookupEvents and VerifyTrail: the audit trail as one account may see it. Each call concerns one
 //! node, and names the others.
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{EventPage, TrailStep};
 use keyward_audit::{Filter, Order, TokenFilter};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_state::RegionVersion;
 use keyward_usage::{Gap, GapKind, time_text};
-use serde_json::{Value as Json, json};
 
 use super::Analyses;
 use crate::identities::context::ActionContext;
@@ -19,7 +21,7 @@ impl<E: Env> Analyses<E> {
         &self,
         ctx: &ActionContext<'_>,
         trails: &Trails<E>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let filter = ctx.event_filter()?;
         let period = (filter.since, filter.until);
         let token = filter.token.clone();
@@ -30,35 +32,32 @@ impl<E: Env> Analyses<E> {
             _ => None,
         };
         let is_whole = page.as_ref().is_some_and(|page| page.damage.is_empty());
-        let (mut response, page) =
+        let ((nodes, not_covered), page) =
             (self.coverage(ctx, node, is_whole, period), page.unwrap_or_default());
-        // As texts, like AWS's `CloudTrailEvent`.
-        response["Events"] = page.records.into_iter().map(|record| record.line).collect();
-        response["Marker"] = page
+        let events = page.records.into_iter().map(|record| record.line).collect();
+        let marker = page
             .remaining
-            .map(|left| resolve::marker_of('e', &format!("{} {}", left.start, left.end)))
-            .into();
-        Ok(response)
+            .map(|left| resolve::marker_of('e', &format!("{} {}", left.start, left.end)));
+        Ok(EventPage { node_id: node, nodes, not_covered, events, marker }.into())
     }
 
     pub(crate) async fn verify_trail(
         &self,
         ctx: &ActionContext<'_>,
         trails: &Trails<E>,
-    ) -> Result<Json, KmsError> {
-        let continues = ctx.request.text("Continue") == "true";
+    ) -> Result<ActionResponse, KmsError> {
+        let continues = ctx.request.flag(p::Continue);
         let (node, found) = self
             .ask_node(ctx, trails, TrailRequest::VerifyFor { account: ctx.account, continues })
             .await?;
-        let mut response = self.coverage(ctx, node, found.is_some(), (None, None));
-        response["Status"] = match found {
+        let (nodes, not_covered) = self.coverage(ctx, node, found.is_some(), (None, None));
+        let status = match found {
             Some(TrailResponse::Verified(check)) if !check.findings.is_empty() => "broken",
             Some(TrailResponse::Verified(check)) if check.done => "intact",
             Some(TrailResponse::Verified(_)) => "running",
             _ => "not checked",
-        }
-        .into();
-        Ok(response)
+        };
+        Ok(TrailStep { node_id: node, nodes, not_covered, status: status.to_owned() }.into())
     }
 
     /// Returns `None` instead of a node's error, which names addresses and files.
@@ -69,8 +68,8 @@ impl<E: Env> Analyses<E> {
         request: TrailRequest,
     ) -> Result<(NodeId, Option<TrailResponse>), KmsError> {
         ctx.state.version().require(RegionVersion::AUDITORS, ctx.request.action.name())?;
-        let node = match ctx.request.get("NodeId").and_then(|text| text.parse().ok()) {
-            None if ctx.request.get("Marker").is_some() => {
+        let node = match ctx.request.get(p::NodeId).and_then(|text| text.parse().ok()) {
+            None if ctx.request.get(p::Marker).is_some() => {
                 return Err(KmsError::validation("a Marker needs the NodeId of its response"));
             }
             named => named.unwrap_or(self.host.node.id()),
@@ -88,14 +87,14 @@ impl<E: Env> Analyses<E> {
         }
     }
 
-    /// Returns the members of a response that say what it covers.
+    /// Returns all nodes, and what the response of one does not cover.
     fn coverage(
         &self,
         ctx: &ActionContext<'_>,
         node: NodeId,
         is_whole: bool,
         (since, until): (Option<Timestamp>, Option<Timestamp>),
-    ) -> Json {
+    ) -> (Vec<NodeId>, Vec<Gap>) {
         let (state, mut gaps) = (ctx.state, Vec::new());
         if !is_whole {
             let why =
@@ -129,13 +128,12 @@ impl<E: Env> Analyses<E> {
         }
         gaps.retain(|gap| gap.overlaps(since, until));
         let nodes: Vec<_> = self.host.node.members().iter().map(|member| member.node).collect();
-        json!({"NodeId": node, "Nodes": nodes, "NotCovered": gaps})
+        (nodes, gaps)
     }
 }
 
 impl ActionContext<'_> {
     fn event_filter(&self) -> Result<Filter, KmsError> {
-        let text = |name| self.request.get(name).map(str::to_owned);
         let range = |marker: String| {
             let (start, end) = marker.split_once(' ')?;
             Some(start.parse().ok()?..end.parse().ok()?)
@@ -145,30 +143,33 @@ impl ActionContext<'_> {
             Some((_, id)) if id.parse::<KeyId>().is_ok() => Ok(name.to_owned()),
             _ => self.reported_key(name).map(|id| id.to_string()),
         };
-        let marker = resolve::marker('e', self.request.get("Marker"))?;
+        let marker = resolve::marker('e', self.request.get(p::Marker))?;
         Ok(Filter {
             sequences: marker
                 .map(|marker| range(marker).ok_or_else(resolve::invalid_marker))
                 .transpose()?,
-            since: self.time("Since")?,
-            until: self.time("Until")?,
-            principal: text("Principal"),
-            key: self.request.get("KeyId").map(key).transpose()?,
-            name: text("EventName"),
-            error: text("ErrorCode"),
+            since: self.time(p::Since)?,
+            until: self.time(p::Until)?,
+            principal: self.request.get(p::Principal).map(str::to_owned),
+            key: self.request.get(p::KeyId).map(key).transpose()?,
+            name: self.request.get(p::EventName).map(str::to_owned),
+            error: self.request.get(p::ErrorCode).map(str::to_owned),
             outcome: self
                 .request
-                .get("Outcome")
+                .get(p::Outcome)
                 .map(str::parse)
                 .transpose()
                 .map_err(KmsError::validation)?,
             limit: Some(self.max_items()),
-            order: if self.request.text("NewestFirst") == "true" {
+            order: if self.request.flag(p::NewestFirst) {
                 Order::NewestFirst
             } else {
                 Order::OldestFirst
             },
-            token: TokenFilter { issuer: text("Issuer"), subject: text("Subject") },
+            token: TokenFilter {
+                issuer: self.request.get(p::Issuer).map(str::to_owned),
+                subject: self.request.get(p::Subject).map(str::to_owned),
+            },
             account: Some(self.account),
         })
     }

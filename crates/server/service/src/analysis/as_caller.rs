@@ -3,7 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_api::{ActionRequest, KeyName};
+use keyward_api::KeyName;
+use keyward_api::actions::parameters as p;
 use keyward_env::Env;
 use keyward_model::{AccountId, KeyId, KmsError, Timestamp};
 use keyward_state::{Key, State};
@@ -50,10 +51,7 @@ impl<E: Env> Analyses<E> {
     ) -> Result<T, KmsError> {
         let Requester { region, now, client, .. } = ctx.requester;
         let (region, client, caller) = (region.clone(), client.cloned(), ctx.caller.duplicate());
-        let request = ActionRequest {
-            action: ctx.request.action,
-            parameters: ctx.request.parameters.clone(),
-        };
+        let request = ctx.request.clone();
         let wall_now = Timestamp(now.0 - ctx.state.clock_offset_ms);
         let (env, deadline) = (self.host.env().clone(), ctx.deadline);
         let search = move || {
@@ -83,13 +81,13 @@ impl<E: Env> Analyses<E> {
 
 impl<'a> ActionContext<'a> {
     pub(super) fn max_items(&self) -> usize {
-        self.request.number("MaxItems").unwrap_or(ITEMS_DEFAULT) as usize
+        self.request.number(p::MaxItems).unwrap_or(ITEMS_DEFAULT) as usize
     }
 
     /// Returns the account to search. `None` for an operator who has not chosen one.
     pub(super) fn searched_account(&self) -> Option<AccountId> {
         let sees_all =
-            self.requester.identity.is_operator() && self.request.get("Account").is_none();
+            self.requester.identity.is_operator() && self.request.get(p::Account).is_none();
         (!sees_all).then_some(self.account)
     }
 

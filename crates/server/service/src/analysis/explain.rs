@@ -6,12 +6,16 @@ use std::time::Duration;
 
 use futures_util::StreamExt;
 use futures_util::stream::FuturesUnordered;
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::ExplainedCall;
 use keyward_audit::RecordedToken;
 use keyward_env::Env;
-use keyward_model::{AccountId, KmsError};
-use keyward_policy::ASSUME_ROLE_WITH_WEB_IDENTITY;
+use keyward_model::ground::Label;
+use keyward_model::stored_texts::{self, DeniedBy};
+use keyward_model::{AccountId, KmsError, Reason};
 use keyward_state::RegionVersion;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
 use super::Analyses;
 use crate::audit::uuid;
@@ -22,9 +26,12 @@ use crate::resolve::account_in;
 use crate::searches::{Searcher, took_too_long};
 
 impl<E: Env> Analyses<E> {
-    pub(crate) async fn explain_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn explain_request(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         let id = &uuid(
-            hex::FromHex::from_hex(ctx.request.text("RequestId").replace('-', ""))
+            hex::FromHex::from_hex(ctx.request.text(p::RequestId).replace('-', ""))
                 .unwrap_or_default(),
         );
         let left = self.host.remaining(ctx.deadline);
@@ -66,7 +73,7 @@ impl<E: Env> Analyses<E> {
         );
         while let Some(found) = searches.next().await {
             match found.map(|line| explanation(&serde_json::from_str(&line?).ok()?, viewer)) {
-                Ok(Some(explanation)) => return Ok(explanation),
+                Ok(Some(explanation)) => return Ok(explanation.into()),
                 Ok(None) => {}
                 Err(node) => {
                     message +=
@@ -113,7 +120,7 @@ fn texts(list: &Json) -> impl Iterator<Item = &str> {
 
 /// Explains a record to the account `viewer`, or to an operator. An account sees its own side of the
 /// decision. Returns `None` if it has no side.
-fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
+fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall> {
     let sees = |account: Option<AccountId>| viewer.is_none_or(|viewer| account == Some(viewer));
     let (identity, data) = (&record["userIdentity"], &record["additionalEventData"]);
     let token = RecordedToken::of(identity);
@@ -144,7 +151,7 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
     let outcome = data["keyward"]["errorCode"].as_str().or(record["errorCode"].as_str());
     let message = record["errorMessage"].as_str();
     let mut findings = Vec::new();
-    let mut remedy = remedy_of(outcome, message.unwrap_or_default());
+    let mut remedy = recorded_remedy(outcome, message.unwrap_or_default());
     let shows_caller = sees_caller && (sees_resource || denial["hiddenFromCaller"] != true);
     let mut sides = [("resource", sees_resource), ("caller", shows_caller)];
     // The side that decided has the remedy, and comes first.
@@ -156,11 +163,7 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
     if findings.is_empty() {
         findings.extend(message.map(str::to_owned));
     }
-    let is_of_resource = |label: &str| {
-        ["key policy", "grant ", "trust policy", "resource policy"]
-            .iter()
-            .any(|start| label.starts_with(start))
-    };
+    let is_of_resource = |label: &str| Label::parse(label).is_some_and(Label::is_of_resource);
     let labels: Vec<_> = texts(&data["allowedBy"])
         .filter(|label| if is_of_resource(label) { sees_resource } else { sees_caller })
         .collect();
@@ -176,59 +179,66 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<Json> {
     if let Some(service) = record["userIdentity"]["invokedBy"].as_str() {
         findings.push(format!("The service {service} made this call for the principal."));
     }
-    let mut explanation = json!({
-        "RequestId": record["requestID"],
-        "Time": record["eventTime"],
-        "Principal": caller,
-        "Operation": operation,
-        "Resources": resources,
-        "Outcome": outcome.map_or("Success", |code| if code == "AccessDenied" { "AccessDeniedException" } else { code }),
-        "Message": message,
-        "Findings": findings,
-        "Remedy": remedy,
+    let (token, text) =
+        (token.filter(|_| sees_caller), |member: &Json| member.as_str().map(str::to_owned));
+    let outcome = outcome.map_or("Success", |code| {
+        if code == "AccessDenied" { "AccessDeniedException" } else { code }
     });
-    if let Some(token) = token.filter(|_| sees_caller) {
-        explanation["Issuer"] = format!("https://{}", token.issuer).into();
-        explanation["Subject"] = token.subject.into();
+    Some(ExplainedCall {
+        request_id: text(&record["requestID"])?,
+        time: text(&record["eventTime"])?,
+        principal: caller.map(str::to_owned),
+        operation: text(operation)?,
+        resources: resources.into_iter().map(str::to_owned).collect(),
+        outcome: outcome.to_owned(),
+        message: message.map(str::to_owned),
+        findings,
+        remedy: remedy.to_owned(),
+        issuer: token.map(|token| format!("https://{}", token.issuer)),
+        subject: token.map(|token| token.subject.to_owned()),
+        // It has values of both sides.
+        simulation: (sees_caller && sees_resource && hidden.is_empty())
+            .then(|| simulation::simulation(record)),
+    })
+}
+
+/// Like [`remedy_of`], for a record.
+fn recorded_remedy(error_code: Option<&str>, message: &str) -> &'static str {
+    match stored_texts::reason(error_code.unwrap_or_default(), message).0 {
+        Reason::Denied | Reason::Plain if error_code == Some("AccessDenied") => {
+            match stored_texts::denied_by(message) {
+                DeniedBy::RoleOfToken => {
+                    "Check that the role exists, is enabled, and trusts the token's provider."
+                }
+                DeniedBy::FixedRule => "No Allow can change this. Correct what the message names.",
+                DeniedBy::Policies => {
+                    "Check that the resource exists. If another account is involved, ask it to explain this request."
+                }
+            }
+        }
+        reason => remedy_of(error_code, reason),
     }
-    // It has values of both sides.
-    if sees_caller && sees_resource && hidden.is_empty() {
-        explanation["Simulation"] = simulation::simulation(record).into();
-    }
-    Some(explanation)
 }
 
 /// Returns a change that would alter an outcome, if the policy engine has named none.
-pub(crate) fn remedy_of(error_code: Option<&str>, message: &str) -> &'static str {
-    let message = message.rsplit_once(" (request id ").map_or(message, |(text, _)| text);
+pub(crate) fn remedy_of(error_code: Option<&str>, reason: Reason) -> &'static str {
     match error_code {
         None => {
             "To prevent such calls, add a Deny for this action to a policy of the resource or the caller."
         }
         Some("DisabledException") => "Enable the key: `keyward key enable`.",
-        Some("KMSInvalidStateException") if message.contains("is pending deletion") => {
+        _ if reason == Reason::PendingDeletion => {
             "Cancel the key's deletion, and then enable the key."
         }
-        Some("KMSInvalidStateException") if message.contains("pending import") => {
-            "Import the key material."
-        }
+        _ if reason == Reason::PendingImport => "Import the key material.",
         Some("ThrottlingException") => {
             "Call less often, or have an operator raise the quota: `keyward quota set`."
         }
         Some("InvalidCiphertextException") => {
             "Send the unchanged ciphertext, with the encryption context that it was encrypted with."
         }
-        Some("AccessDenied") if message.contains("approval id") => {
+        _ if matches!(reason, Reason::ApprovalPending | Reason::ApprovalDenied) => {
             "Have a second person approve the call (`keyward approval list`), and repeat it."
-        }
-        Some("AccessDenied") if message.ends_with(ASSUME_ROLE_WITH_WEB_IDENTITY) => {
-            "Check that the role exists, is enabled, and trusts the token's provider."
-        }
-        Some("AccessDenied") if !message.contains(" policy") && !message.contains("ciphertext") => {
-            "No Allow can change this. Correct what the message names."
-        }
-        Some("AccessDenied") => {
-            "Check that the resource exists. If another account is involved, ask it to explain this request."
         }
         Some(_) => "No policy denied the call. Correct what the message names.",
     }

@@ -3,24 +3,27 @@
 
 use std::sync::Arc;
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{FoundIdentities, FoundIdentity, GroupOfUser, HeldCertificate};
 use keyward_env::Env;
 use keyward_model::{AccountId, EntityKind, KmsError, SERVICE_ARN_PREFIX};
 use keyward_policy::PrincipalName;
 use keyward_state::{Entity, HomeId, Principal, State};
-use serde_json::{Value as Json, json};
 
 use super::Analyses;
 use super::as_caller::Clock;
 use crate::access::authenticate::Identity;
 use crate::access::authorize::principals::shown_text;
 use crate::identities::context::{ActionContext, date};
+use crate::identities::iam_read::attached_policy;
 use crate::resolve;
 
 impl<E: Env> Analyses<E> {
     pub(crate) async fn search_identities(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let state = Arc::clone(ctx.state);
         self.search_as_caller(ctx, state, |ctx, clock| Viewer::new(ctx).respond(clock)).await
     }
@@ -89,9 +92,9 @@ impl<'a> Viewer<'a> {
         }
     }
 
-    fn respond(&self, clock: &Clock<'_>) -> Result<Json, KmsError> {
+    fn respond(&self, clock: &Clock<'_>) -> Result<ActionResponse, KmsError> {
         let (request, state) = (self.ctx.request, self.ctx.state);
-        let (named, kind) = (request.get("Principal"), request.get("IdentityKind"));
+        let (named, kind) = (request.get(p::Principal), request.get(p::IdentityKind));
         let mut all = match named {
             Some(text) => self.named(text)?,
             None => self.listed(),
@@ -102,7 +105,7 @@ impl<'a> Viewer<'a> {
         if !self.is_operator {
             all.dedup_by_key(|one| one.arn());
         }
-        let marker = resolve::marker::<String>('i', request.get("Marker"))?;
+        let marker = resolve::marker::<String>('i', request.get(p::Marker))?;
         let first = match &marker {
             Some(marker) => {
                 let (arn, count) = marker.rsplit_once(' ').ok_or_else(resolve::invalid_marker)?;
@@ -112,7 +115,7 @@ impl<'a> Viewer<'a> {
             }
             None => 0,
         };
-        let (text, is_over) = (request.text("Text").to_lowercase(), clock.begin_page());
+        let (text, is_over) = (request.text(p::Text).to_lowercase(), clock.begin_page());
         let (mut found, mut end) = (Vec::new(), None);
         for (index, one) in all.iter().enumerate().skip(first) {
             if index > first && (found.len() >= self.ctx.max_items() || is_over()) {
@@ -132,12 +135,10 @@ impl<'a> Viewer<'a> {
             resolve::marker_of('i', &format!("{arn} {count}"))
         });
         let count = |number: usize| f64::from(u32::try_from(number).unwrap_or(u32::MAX));
-        Ok(json!({
-            "Identities": found,
-            "Marker": marker,
-            "Searched": end.map_or(1.0, |end| count(end) / count(all.len())),
-            "NotCovered": if named.is_some() { Vec::new() } else { self.not_covered(kind) },
-        }))
+        let gaps = if named.is_some() { Vec::new() } else { self.not_covered(kind) };
+        let searched = end.map_or(1.0, |end| count(end) / count(all.len()));
+        let not_covered = gaps.into_iter().map(str::to_owned).collect();
+        Ok(FoundIdentities { identities: found, marker, searched, not_covered }.into())
     }
 
     fn not_covered(&self, wanted: Option<&str>) -> Vec<&'static str> {
@@ -230,31 +231,32 @@ impl<'a> Viewer<'a> {
             && self.ctx.permits(&permission(entity, action), Some(entity))
     }
 
-    fn show(&self, one: Found<'_>, has_details: bool) -> Json {
+    fn show(&self, one: Found<'_>, has_details: bool) -> FoundIdentity {
         let state = self.ctx.state;
-        let mut shown = json!({
-            "Arn": one.arn(),
-            "Name": one.arn().rsplit('/').next(),
-            "Kind": one.kind(),
-            "Account": one.account().to_string(),
-        });
+        let mut shown = FoundIdentity {
+            arn: one.arn().to_owned(),
+            name: one.arn().rsplit('/').next().unwrap_or_default().to_owned(),
+            kind: one.kind().to_owned(),
+            account: one.account().to_string(),
+            ..FoundIdentity::default()
+        };
         let (mut hidden, mut sees_certificates) = (Vec::new(), self.is_operator);
         let principal = match one {
             Found::Local(principal) => {
-                shown["Enabled"] = (!principal.is_disabled()).into();
-                shown["CreationDate"] = date(principal.created).into();
+                shown.enabled = Some(!principal.is_disabled());
+                shown.creation_date = date(principal.created);
                 Some(principal)
             }
             Found::Entity(entity) => {
                 match self.simulates_as(entity) || self.is_caller(entity) {
-                    true => shown["Enabled"] = Identity::of(state, entity).is_some().into(),
+                    true => shown.enabled = Some(Identity::of(state, entity).is_some()),
                     false => hidden.push("keyward:SimulateRequest".to_owned()),
                 }
                 if self.lists(one) || self.reads(entity, "Get{}") {
-                    shown["CreationDate"] = date(entity.created).into();
-                    shown["Description"] = entity.description.as_str().into();
+                    shown.creation_date = date(entity.created);
+                    shown.description = Some(entity.description.to_string());
                     if let Some(trust) = entity.trust.as_ref().filter(|_| has_details) {
-                        shown["TrustPolicy"] = shown_text(state, trust).into();
+                        shown.trust_policy = Some(shown_text(state, trust));
                     }
                 }
                 if has_details {
@@ -267,12 +269,12 @@ impl<'a> Viewer<'a> {
                 entity.principal_arn().and_then(|arn| state.principal_of(&entity.home, &arn))
             }
         };
-        shown["Hidden"] = hidden.into();
+        shown.hidden = hidden;
         if principal.is_some() && self.is_operator {
             let home = one.other_home(state);
             let peer = state.peer_regions().find(|peer| Some(peer.region_id) == home);
-            shown["HomeRegion"] =
-                peer.map_or(self.ctx.requester.region, |peer| &peer.region).as_str().into();
+            shown.home_region =
+                Some(peer.map_or(self.ctx.requester.region, |peer| &peer.region).to_string());
         }
         if let Some(principal) = principal.filter(|_| sees_certificates) {
             add_certificates(principal, has_details, &mut shown);
@@ -280,7 +282,7 @@ impl<'a> Viewer<'a> {
         shown
     }
 
-    fn add_details(&self, entity: &Entity, shown: &mut Json, hidden: &mut Vec<String>) {
+    fn add_details(&self, entity: &Entity, shown: &mut FoundIdentity, hidden: &mut Vec<String>) {
         if entity.kind == EntityKind::Service {
             return;
         }
@@ -292,24 +294,28 @@ impl<'a> Viewer<'a> {
         let find = |arn: &String| self.ctx.state.entity(&entity.home, arn);
         let gets = may("Get{}");
         if let Some(boundary) = entity.boundary.as_deref().filter(|_| gets) {
-            shown["PermissionsBoundary"] = boundary.into();
+            shown.permissions_boundary = Some(boundary.into());
         }
         if gets || may("List{}Tags") {
-            shown["Tags"] = json!(entity.tags);
+            shown.tags = Some(entity.tags.clone());
         }
         if may("ListAttached{}Policies") {
             let policies = entity.attached.iter().filter_map(find);
-            shown["AttachedPolicies"] = policies
-                .map(|one| json!({"PolicyName": one.name(), "PolicyArn": one.arn}))
-                .collect();
+            shown.attached_policies = Some(policies.map(|one| attached_policy(one)).collect());
         }
         if may("List{}Policies") {
-            shown["InlinePolicies"] = entity.inline.keys().map(String::as_str).collect();
+            shown.inline_policies = Some(entity.inline.keys().cloned().collect());
         }
         if entity.kind == EntityKind::User && may("ListGroupsFor{}") {
             let groups = entity.groups.iter().filter_map(find);
-            shown["Groups"] =
-                groups.map(|one| json!({"GroupName": one.name(), "Arn": one.arn})).collect();
+            shown.groups = Some(
+                groups
+                    .map(|one| GroupOfUser {
+                        group_name: one.name().to_owned(),
+                        arn: one.arn.clone(),
+                    })
+                    .collect(),
+            );
         }
     }
 }
@@ -319,21 +325,21 @@ fn permission(entity: &Entity, action: &str) -> String {
     format!("iam:{}", action.replace("{}", kind))
 }
 
-fn add_certificates(principal: &Principal, has_details: bool, shown: &mut Json) {
+fn add_certificates(principal: &Principal, has_details: bool, shown: &mut FoundIdentity) {
     let current = || principal.certificates.iter().filter(|(_, record)| !record.superseded);
     let ends = current().filter(|(_, record)| !record.revoked).map(|(_, record)| record.not_after);
     if let Some(last) = ends.max() {
-        shown["CertificateExpiry"] = date(last).into();
+        shown.certificate_expiry = date(last);
     }
     if has_details {
-        shown["Certificates"] = current()
-            .map(|(serial, record)| {
-                json!({
-                    "Serial": hex::encode(serial),
-                    "NotAfter": date(record.not_after),
-                    "Revoked": record.revoked,
+        shown.certificates = Some(
+            current()
+                .map(|(serial, record)| HeldCertificate {
+                    serial: hex::encode(serial),
+                    not_after: date(record.not_after),
+                    revoked: record.revoked,
                 })
-            })
-            .collect();
+                .collect(),
+        );
     }
 }

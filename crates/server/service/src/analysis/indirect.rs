@@ -5,9 +5,9 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyward_api::Operation;
+use keyward_api::responses::AblePrincipal;
 use keyward_policy::{GrantUse, Reach, TrustedSubject};
 use keyward_state::{Entity, Key};
-use serde_json::{Value as Json, json};
 
 use super::policies::Analysis;
 use super::web_identities::subjects_that_pass;
@@ -93,7 +93,7 @@ impl<'a> Roles<'a> {
     }
 
     /// Returns the members of a response that say who can pass `check` by assuming its role.
-    pub(super) fn ways_into(&self, check: &Check<'_>) -> Json {
+    pub(super) fn ways_into(&self, check: &Check<'_>) -> AblePrincipal {
         let steps = self.steps_to(check);
         let chained = steps.iter().map(|step| (step, Some(check)));
         let firsts = [(check, None)]
@@ -108,11 +108,12 @@ impl<'a> Roles<'a> {
             .collect();
         let has_more = subjects.len() > WEB_IDENTITIES_MAX;
         subjects.truncate(WEB_IDENTITIES_MAX);
-        json!({
-            "AssumableBy": self.names(&steps),
-            "WebIdentities": subjects,
-            "HasMoreWebIdentities": has_more,
-        })
+        AblePrincipal {
+            assumable_by: self.names(&steps).into_iter().collect(),
+            web_identities: subjects,
+            has_more_web_identities: has_more,
+            ..AblePrincipal::default()
+        }
     }
 
     /// Returns those who can replace the key's policy, themselves or through a role.

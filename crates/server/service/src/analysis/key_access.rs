@@ -5,12 +5,14 @@ pub(super) mod subjects;
 
 use std::sync::Arc;
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{AccessRow, AllowedAction, KeyAccess};
 use keyward_api::{KeyName, Operation, Plane};
 use keyward_env::Env;
 use keyward_model::{KeyId, KeyUsage, KmsError, Region, key_arn};
-use keyward_policy::{GrantUse, Reach, Request};
+use keyward_policy::{Finding, GrantUse, Reach, Request};
 use keyward_state::Key;
-use serde_json::{Value as Json, json};
 
 use self::calls::KeyCalls;
 use self::subjects::Subject;
@@ -41,10 +43,11 @@ pub(super) struct Target {
 impl Target {
     /// Resolves `KeyId`. An operator who names no account can name any key by its id.
     pub(super) fn of(ctx: &ActionContext<'_>) -> Result<Self, KmsError> {
-        let (state, region, text) = (&**ctx.state, ctx.requester.region, ctx.request.text("KeyId"));
+        let (state, region, text) =
+            (&**ctx.state, ctx.requester.region, ctx.request.text(p::KeyId));
         let by_id = || Some(state.key(&text.parse::<KeyId>().ok()?)?.account);
         let account = resolve::account_in(text)
-            .or_else(|| by_id().filter(|_| ctx.request.get("Account").is_none()))
+            .or_else(|| by_id().filter(|_| ctx.request.get(p::Account).is_none()))
             .filter(|_| ctx.requester.identity.is_operator());
         let key = KeyResolver { state, region, account: account.unwrap_or(ctx.account) }
             .own_key(&KeyName { text, member: "keyId", alias: true })?;
@@ -94,11 +97,14 @@ pub(super) fn reach_of(request: &Request<'_, '_>) -> (Reach, bool) {
 }
 
 impl<E: Env> Analyses<E> {
-    pub(crate) async fn list_key_access(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn list_key_access(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         let target = Target::of(ctx)?;
         let sees_access = self.permits(ctx, "keyward:WhoCan").await?;
         let calls = self.calls_on(ctx, &[target.key.id]).await?;
-        let show = ctx.request.get("Show").unwrap_or("all");
+        let show = ctx.request.get(p::Show).unwrap_or("all");
         let missing = match show {
             "unused" if !sees_access => Some("keyward:WhoCan"),
             "all" => None,
@@ -109,7 +115,9 @@ impl<E: Env> Analyses<E> {
             return Err(ctx.requester.denied(action, "*", &reason));
         }
         let list = move |analysis: &Analysis| {
-            analysis.key_access(&target, analysis.request.text("Show"), sees_access, calls.as_ref())
+            analysis
+                .key_access(&target, analysis.request.text(p::Show), sees_access, calls.as_ref())
+                .map(Into::into)
         };
         self.analyze_for(ctx, SEARCH_TIME, list).await
     }
@@ -122,9 +130,9 @@ impl Analysis {
         show: &str,
         sees_access: bool,
         calls: Option<&KeyCalls>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<KeyAccess, KmsError> {
         let policy = sees_access.then(|| self.state.key_policy(&target.key));
-        let text = self.request.text("Text").to_lowercase();
+        let text = self.request.text(p::Text).to_lowercase();
         let mut subjects = self.subjects(&target.key, policy.as_slice(), calls);
         subjects.retain(|one| {
             let is_shown = match show {
@@ -136,7 +144,7 @@ impl Analysis {
             is_shown && one.arn.to_lowercase().contains(&text)
         });
         let roles = Roles::new(self);
-        let mut response = self.page_of(("Principals", 'c'), &subjects, |subject| {
+        let (principals, marker, searched) = self.page_of('c', &subjects, |subject| {
             let can = self.can(target, subject);
             let is_listed = match show {
                 "unused" => can.iter().any(|((operation, _), ..)| operation.plane() == Plane::Use),
@@ -144,12 +152,19 @@ impl Analysis {
             };
             is_listed.then(|| self.row(target, &roles, subject, &can, calls.is_some()))
         })?;
-        response["KeyArn"] = target.arn.as_str().into();
-        response["KeyState"] = sees_access.then(|| self.state.key_state(&target.key).name()).into();
-        response["NotIncluded"] = NOT_INCLUDED.into();
-        response["AccessHidden"] = (!sees_access).into();
-        KeyCalls::describe(calls, &mut response);
-        Ok(response)
+        let (since, not_covered) = KeyCalls::coverage(calls);
+        Ok(KeyAccess {
+            key_arn: target.arn.clone(),
+            key_state: sees_access.then(|| self.state.key_state(&target.key).name().to_owned()),
+            principals,
+            marker,
+            searched,
+            access_hidden: !sees_access,
+            usage_hidden: calls.is_none(),
+            since,
+            not_covered,
+            not_included: Some(NOT_INCLUDED.to_owned()),
+        })
     }
 
     /// Returns the verdict of [`Self::could`].
@@ -187,17 +202,12 @@ impl Analysis {
         subject: &Subject<'_>,
         can: &[(KeyAction, Reach, &Requester<'_>)],
         sees_calls: bool,
-    ) -> Json {
-        let actions = can.iter().map(|((operation, action), reach, _)| {
-            let mut shown = json!({
-                "Action": action,
-                "Group": group_of(*operation),
-                "Conditional": *reach != Reach::Always,
-            });
-            if sees_calls {
-                shown["Unused"] = subject.calls.last(*operation).is_none().into();
-            }
-            shown
+    ) -> AccessRow {
+        let actions = can.iter().map(|((operation, action), reach, _)| AllowedAction {
+            action: (*action).to_owned(),
+            group: group_of(*operation).to_owned(),
+            conditional: *reach != Reach::Always,
+            unused: sees_calls.then(|| subject.calls.last(*operation).is_none()),
         });
         let has_trust = |one: &Requester<'_>| {
             !self.is_hidden(one) && one.identity.entity.is_some_and(|role| role.trust.is_some())
@@ -207,41 +217,43 @@ impl Analysis {
         let steps = check.map(|check| roles.steps_to(&check)).unwrap_or_default();
         let tokens = check.map(|check| roles.trusted_tokens(&check, &steps)).unwrap_or_default();
         let principals = roles.names(&steps);
-        json!({
-            "Arn": subject.arn,
-            "HasMoreAssumers": principals.len().max(tokens.len()) > ASSUMERS_MAX,
-            "AssumableBy": principals.into_iter().take(ASSUMERS_MAX).collect::<Json>(),
-            "TrustedTokens": tokens.into_iter().take(ASSUMERS_MAX).collect::<Json>(),
-            "CanChangePolicy": can.iter().any(|((operation, _), ..)| *operation == Operation::PutKeyPolicy),
-            "Can": actions.collect::<Json>(),
-            "Reasons": self.reasons(target, can),
-            "Assumable": subject.requesters.iter().any(has_trust),
-            "Did": subject.calls.to_json(),
-            "CallsOf": subject.calls_of,
-        })
+        let (reasons, grounds) =
+            self.reasons(target, can).into_iter().map(|it| (it.text, it.ground)).unzip();
+        AccessRow {
+            arn: subject.arn.clone(),
+            has_more_assumers: principals.len().max(tokens.len()) > ASSUMERS_MAX,
+            assumable_by: principals.into_iter().take(ASSUMERS_MAX).collect(),
+            trusted_tokens: tokens.into_iter().take(ASSUMERS_MAX).collect(),
+            can_change_policy: can
+                .iter()
+                .any(|((operation, _), ..)| *operation == Operation::PutKeyPolicy),
+            can: actions.collect(),
+            reasons,
+            grounds,
+            assumable: subject.requesters.iter().any(has_trust),
+            did: subject.calls.by_operation(),
+            calls_of: subject.calls_of.map(str::to_owned),
+        }
     }
 
     /// Returns the findings of WhoCan. Those that differ only in the action become one.
-    fn reasons(&self, target: &Target, can: &[(KeyAction, Reach, &Requester<'_>)]) -> Vec<String> {
-        let mut found: Vec<(String, Vec<&str>, String)> = Vec::new();
+    fn reasons(&self, target: &Target, can: &[(KeyAction, Reach, &Requester<'_>)]) -> Vec<Finding> {
+        let mut found: Vec<(Finding, Vec<&str>)> = Vec::new();
         for (action, _, one) in self.until_late(can) {
             let explained = self.could(&target.check(one, *action), false);
             for finding in explained.into_iter().flat_map(|(_, explanation)| explanation.findings) {
-                let (action, text) = (action.1, finding.text);
-                let (start, end) = text.split_once(&format!(" {action}")).unwrap_or((&text, ""));
-                match found.iter_mut().find(|known| known.0 == start && known.2 == end) {
-                    Some((_, actions, _)) => actions.push(action),
-                    None => found.push((start.to_owned(), vec![action], end.to_owned())),
+                let finding = finding.for_actions(String::new());
+                match found.iter_mut().find(|known| known.0 == finding) {
+                    Some((_, actions)) => actions.push(action.1),
+                    None => found.push((finding, vec![action.1])),
                 }
             }
         }
-        let sentence = |(start, actions, end): (String, Vec<&str>, String)| match actions[..] {
-            _ if end.is_empty() => start,
-            [first, second] => format!("{start} {first} and {second}{end}"),
-            [first, _, ..] => {
-                format!("{start} {first} and {} more actions{end}", actions.len() - 1)
-            }
-            _ => format!("{start} {}{end}", actions.concat()),
+        let sentence = |(finding, actions): (Finding, Vec<&str>)| {
+            finding.for_actions(match actions[..] {
+                [first, _, _, ..] => format!("{first} and {} more actions", actions.len() - 1),
+                _ => actions.join(" and "),
+            })
         };
         found.into_iter().take(REASONS_MAX).map(sentence).collect()
     }

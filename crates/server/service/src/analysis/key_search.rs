@@ -6,10 +6,12 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 use std::sync::Arc;
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{FoundKey, FoundKeys};
 use keyward_env::Env;
 use keyward_model::{KeyId, KeyState, KmsError, Timestamp};
 use keyward_state::Key;
-use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -26,10 +28,10 @@ impl<E: Env> Analyses<E> {
         &self,
         ctx: &ActionContext<'_>,
         keys: &Arc<Keys<E>>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let filter = Filter::of(ctx)?;
         let (mut state, mut silent) = (Arc::clone(ctx.state), Vec::new());
-        let is_first_page = ctx.request.get("Marker").or(ctx.request.get("KeyId")).is_none();
+        let is_first_page = ctx.request.get(p::Marker).or(ctx.request.get(p::KeyId)).is_none();
         // A key that another node has just used must not look unused.
         if filter.tests_use() && is_first_page {
             let searcher = Searcher::of(&ctx.requester);
@@ -43,20 +45,22 @@ impl<E: Env> Analyses<E> {
             let last_use = |key: &Key| keys.last_use(ctx.state, &key.id);
             let viewer = &Viewer::new(ctx, &last_use);
             let mut page = Page::default();
-            match ctx.request.get("KeyId") {
+            match ctx.request.get(p::KeyId) {
                 Some(text) => page.add(&named_key(viewer, text)?, &filter),
                 None => page.search(viewer, &filter, clock)?,
             }
             let silent = silent.iter().filter(|_| page.uses_since.is_some()).map(|node| {
                 format!("node {node} did not respond, so its last calls may be missing")
             });
-            let not_covered: Json = page.not_covered(viewer).into_iter().chain(silent).collect();
-            Ok(json!({
-                "Keys": page.keys,
-                "Searched": page.end.as_ref().map_or(1.0, |(_, share)| *share),
-                "Marker": page.end.map(|(marker, _)| marker),
-                "NotCovered": not_covered,
-            }))
+            let not_covered = page.not_covered(viewer).into_iter().chain(silent).collect();
+            let (marker, searched) = page.end.unzip();
+            Ok(FoundKeys {
+                keys: page.keys,
+                marker,
+                searched: searched.unwrap_or(1.0),
+                not_covered,
+            }
+            .into())
         })
         .await
     }
@@ -65,7 +69,7 @@ impl<E: Env> Analyses<E> {
 /// Any call tells whether the caller's own account has a key. For others, only DescribeKey does.
 fn named_key<'a>(viewer: &'a Viewer<'a>, text: &str) -> Result<View<'a>, KmsError> {
     let ctx = viewer.ctx;
-    if ctx.request.get("Marker").is_some() {
+    if ctx.request.get(p::Marker).is_some() {
         return Err(resolve::invalid_marker());
     }
     let is_chosen = |view: &View<'_>| match ctx.requester.identity.is_operator() {
@@ -90,14 +94,14 @@ struct Filter {
 impl Filter {
     fn of(ctx: &ActionContext<'_>) -> Result<Self, KmsError> {
         let request = ctx.request;
-        let time = |name| {
+        let time = |name, text: Option<_>| {
             let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
                 Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
                 Err(_) => Err(KmsError::validation(format!(
                     "{name} '{text}' is not a time: use RFC 3339, as in 2026-11-25T12:00:00Z"
                 ))),
             };
-            request.get(name).map(parse).transpose()
+            text.map(parse).transpose()
         };
         let state = |text: &str| {
             KeyState::named(text).ok_or_else(|| {
@@ -106,12 +110,12 @@ impl Filter {
             })
         };
         Ok(Self {
-            text: request.get("Text").map(str::to_lowercase),
-            tag_key: request.get("TagKey").map(str::to_owned),
-            tag_value: request.get("TagValue").map(str::to_owned),
-            state: request.get("KeyState").map(state).transpose()?,
-            used_since: time("UsedSince")?,
-            unused_since: time("UnusedSince")?,
+            text: request.get(p::Text).map(str::to_lowercase),
+            tag_key: request.get(p::TagKey).map(str::to_owned),
+            tag_value: request.get(p::TagValue).map(str::to_owned),
+            state: request.get(p::KeyState).map(state).transpose()?,
+            used_since: time("UsedSince", request.get(p::UsedSince))?,
+            unused_since: time("UnusedSince", request.get(p::UnusedSince))?,
         })
     }
 
@@ -160,7 +164,7 @@ type Place<'a> = (bool, &'a str, KeyId);
 
 #[derive(Default)]
 struct Page {
-    keys: Vec<Json>,
+    keys: Vec<FoundKey>,
     /// If there are more keys: the marker, and the share of keys up to it.
     end: Option<(String, f64)>,
     /// The keys that the filter could not test, by the missing permission.
@@ -177,7 +181,7 @@ impl Page {
         clock: &Clock<'_>,
     ) -> Result<(), KmsError> {
         let (ctx, state) = (viewer.ctx, viewer.ctx.state);
-        let marker = resolve::marker::<String>('s', ctx.request.get("Marker"))?;
+        let marker = resolve::marker::<String>('s', ctx.request.get(p::Marker))?;
         let after = marker.as_deref().map(|text| {
             let place = text
                 .split_once(' ')
@@ -225,7 +229,7 @@ impl Page {
             return;
         }
         if matches == Ok(true) {
-            self.keys.push(view.to_json());
+            self.keys.push(view.shown());
         }
         let Some(last) = view.decided_last_use() else { return };
         let asked = filter.used_since.into_iter().chain(filter.unused_since).min();
@@ -237,7 +241,7 @@ impl Page {
         let (ctx, state) = (viewer.ctx, viewer.ctx.state);
         let day = |time| date(time).unwrap_or_default();
         let mut gaps = Vec::new();
-        if !viewer.lists_keys && ctx.request.get("KeyId").is_none() {
+        if !viewer.lists_keys && ctx.request.get(p::KeyId).is_none() {
             let aliased = viewer.lists_aliases.then(|| "have an alias".to_owned());
             let reported = viewer
                 .usage_since

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use keyward_api::request_review::Warning;
 use keyward_model::AccountId;
+use keyward_model::ground::Spot;
 use keyward_policy::{PolicyKind, PrincipalName, issuer_of};
 use keyward_state::{
     BoundPolicy, Document, Entity, HomeId, RegionVersion, State, is_later_built_in,
@@ -13,7 +14,12 @@ use super::policies::kms_actions;
 use crate::access::authorize::principals;
 
 pub(super) fn warning(rule: &str, resource: &str, message: &str) -> Warning {
-    Warning { rule: rule.to_owned(), resource: resource.to_owned(), message: message.to_owned() }
+    Warning {
+        rule: rule.to_owned(),
+        resource: resource.to_owned(),
+        message: message.to_owned(),
+        at: None,
+    }
 }
 
 /// Checks the documents of one key, entity or file.
@@ -39,7 +45,7 @@ impl Linter<'_> {
         });
         let found = policy.lint(&actions).into_iter();
         found
-            .map(|one| warning(one.rule, self.resource, &one.message))
+            .map(|one| Warning { at: one.at, ..warning(one.rule, self.resource, &one.message) })
             .chain(forbidden)
             .chain(self.of_issuers(document))
             .collect()
@@ -131,12 +137,10 @@ format!("{}: the condition on {:.300} is compared with the token only from Regio
                 ),
                 _ => ("absent-principal", ": Keyward has no such kind of principal".to_owned()),
             };
-            let message = format!(
-                "{}, {}: {text:.300} allows nobody{rest}.",
-                document.name(),
-                named.position
-            );
-            warnings.push(warning(rule, self.resource, &message));
+            let problem = format!("{text:.300} allows nobody{rest}.");
+            let message = format!("{}, {}: {problem}", document.name(), named.position);
+            let at = Some(Spot { statement: None, line: named.position.line as usize, problem });
+            warnings.push(Warning { at, ..warning(rule, self.resource, &message) });
         }
         warnings
     }

@@ -3,16 +3,18 @@
 mod any_request;
 
 use std::cell::{Cell, OnceCell};
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Action, Handler};
+use keyward_api::responses::{OwnPermission, OwnPermissions};
 use keyward_api::{Operation, Plane};
 use keyward_env::Env;
 use keyward_model::{KmsError, key_arn};
 use keyward_policy::{ConditionKey, Denial, GrantUse, PolicyType, Request};
 use keyward_state::Key;
-use serde_json::{Map, Value as Json, json};
 
 use super::Analyses;
 use super::as_caller::Clock;
@@ -31,7 +33,7 @@ impl<E: Env> Analyses<E> {
     pub(crate) async fn check_permissions(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         if let Some(response) = Questions::new(ctx, None).respond_inline() {
             return response;
         }
@@ -84,38 +86,39 @@ impl<'a> Questions<'a> {
     }
 
     /// Returns `None` if the response needs a search.
-    fn respond_inline(self) -> Option<Result<Json, KmsError>> {
+    fn respond_inline(self) -> Option<Result<ActionResponse, KmsError>> {
         let response = self.respond();
         (!self.needs_search.get() && !self.decisions.are_too_costly()).then_some(response)
     }
 
-    fn respond(&self) -> Result<Json, KmsError> {
+    fn respond(&self) -> Result<ActionResponse, KmsError> {
         let ActionContext { requester, request, .. } = self.ctx;
-        let key = request.get("KeyId").map(|text| self.ctx.find_key(text)).transpose()?;
-        let mut permissions = Map::new();
-        for name in request.list("Actions") {
+        let key = request.get(p::KeyId).map(|text| self.ctx.find_key(text)).transpose()?;
+        let mut permissions = BTreeMap::new();
+        for name in request.list(p::Actions) {
             let (answer, is_guarded) = self.ask(name, key)?;
             let needs_approval = answer.is_ok() && is_guarded;
             let answer = answer.and_then(|()| if is_guarded { self.may_ask() } else { Ok(()) });
-            let shown = json!({
-                "Allowed": answer.is_ok(),
-                "NeedsApproval": needs_approval && answer.is_ok(),
-                "Reason": match answer {
+            let shown = OwnPermission {
+                allowed: answer.is_ok(),
+                needs_approval: needs_approval && answer.is_ok(),
+                reason: match answer {
                     Ok(()) if needs_approval => format!("A second person must approve {name}."),
                     Ok(()) => format!("You may call {name}."),
                     Err(reason) => reason,
                 },
-            });
+            };
             permissions.insert(name.to_owned(), shown);
         }
-        Ok(json!({
-            "Arn": requester.identity.arn(),
-            "Account": requester.account().to_string(),
-            "Region": requester.region.as_str(),
-            "IsOperator": requester.identity.is_operator(),
-            "Time": date(requester.now),
-            "Permissions": permissions,
-        }))
+        let response = OwnPermissions {
+            arn: requester.identity.arn().to_owned(),
+            account: requester.account().to_string(),
+            region: requester.region.to_string(),
+            is_operator: requester.identity.is_operator(),
+            time: date(requester.now),
+            permissions,
+        };
+        Ok(response.into())
     }
 
     /// Also returns whether the two-person rule guards the call. `key` is `Some(None)` for a key
@@ -238,7 +241,7 @@ impl<'a> Questions<'a> {
         if requester.is_break_glass_call(operation, key) {
             return Ok(Ok(()));
         }
-        let (text, arn) = (request.text("KeyId"), key_arn(requester.region, key.account, key.id));
+        let (text, arn) = (request.text(p::KeyId), key_arn(requester.region, key.account, key.id));
         let takes_alias = operation.plane() == Plane::Use
             || matches!(operation, Operation::DescribeKey | Operation::GetPublicKey);
         let alias = text.find("alias/").filter(|_| takes_alias).map(|at| &text[at..]);

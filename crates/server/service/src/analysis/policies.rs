@@ -8,13 +8,13 @@ mod who_can;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_api::ActionResponse;
 use keyward_api::actions::ACTIONS;
+use keyward_api::actions::parameters as p;
 use keyward_api::{ActionRequest, KeyName, Operation};
 use keyward_env::Env;
-use keyward_model::{AccountId, KmsError, Region, Timestamp, key_arn};
-use keyward_policy::Explanation;
+use keyward_model::{AccountId, KmsError, Reason, Region, Timestamp, key_arn};
 use keyward_state::{Entity, Key, Principal, State};
-use serde_json::Value as Json;
 
 use super::Analyses;
 use crate::access::authenticate::Identity;
@@ -48,8 +48,8 @@ impl<E: Env> Analyses<E> {
     pub(crate) async fn analyze(
         &self,
         ctx: &ActionContext<'_>,
-        respond: fn(&Analysis) -> Result<Json, KmsError>,
-    ) -> Result<Json, KmsError> {
+        respond: fn(&Analysis) -> Result<ActionResponse, KmsError>,
+    ) -> Result<ActionResponse, KmsError> {
         self.analyze_for(ctx, PAGE_MAX.0, respond).await
     }
 
@@ -65,10 +65,7 @@ impl<E: Env> Analyses<E> {
             state: Arc::clone(ctx.state),
             region: ctx.requester.region.clone(),
             now: ctx.requester.now,
-            request: ActionRequest {
-                action: ctx.request.action,
-                parameters: ctx.request.parameters.clone(),
-            },
+            request: ctx.request.clone(),
             account: ctx.account,
             is_operator: ctx.requester.identity.is_operator(),
             stranger: super::outsiders::stranger(ctx.state),
@@ -90,10 +87,6 @@ pub(super) fn kms_actions() -> impl Iterator<Item = (Operation, &'static str)> {
     Operation::ALL
         .iter()
         .flat_map(|operation| operation.actions().into_iter().map(|action| (*operation, action)))
-}
-
-pub(super) fn findings(explanation: Explanation) -> Vec<String> {
-    explanation.findings.into_iter().map(|finding| finding.text).collect()
 }
 
 impl Analysis {
@@ -141,7 +134,7 @@ impl Analysis {
     }
 
     pub(super) fn key(&self) -> Result<Option<(&Key, String)>, KmsError> {
-        let Some(text) = self.request.get("KeyId") else { return Ok(None) };
+        let Some(text) = self.request.get(p::KeyId) else { return Ok(None) };
         let account =
             resolve::account_in(text).filter(|_| self.is_operator).unwrap_or(self.account);
         let key = KeyResolver { state: &self.state, region: &self.region, account }
@@ -152,7 +145,7 @@ impl Analysis {
     /// Parses an action, such as `kms:GenerateDataKey` or `generate-data-key`. Returns its KMS
     /// operation too.
     pub(super) fn action(&self) -> Result<(Option<Operation>, &'static str), KmsError> {
-        let text = self.request.text("ActionName");
+        let text = self.request.text(p::ActionName);
         let wanted = text.replace('-', "");
         let others = ACTIONS
             .iter()
@@ -187,8 +180,9 @@ impl Analysis {
         }
         match (operation.filter(|operation| operation.has_key()), self.key()?) {
             (Some(operation), Some((key, arn))) => Ok(Some((operation, key, arn))),
-            (Some(_), None) if !self.request.text("ResourceArn").contains(":alias/") => {
-                Err(KmsError::validation("this action needs a key: name one with --key-id"))
+            (Some(_), None) if !self.request.text(p::ResourceArn).contains(":alias/") => {
+                Err(KmsError::validation("this action needs a key: name one with --key-id")
+                    .because(Reason::NeedsKey))
             }
             (None, Some(_)) => Err(KmsError::validation(
                 "this action has no key, and IAM policies decide it alone",

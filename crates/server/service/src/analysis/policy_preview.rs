@@ -4,14 +4,16 @@ mod comparison;
 
 use std::collections::BTreeMap;
 
+use keyward_api::ActionResponse;
 use keyward_api::Operation;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{AccessChange, GainedAction, LostAction, Preview};
 use keyward_env::Env;
 use keyward_model::KmsError;
 use keyward_policy::{
     ConditionKey, Policy, PolicyKind, PolicySource, Principal, PrincipalPolicies, Reach, Request,
 };
 use keyward_state::BoundPolicy;
-use serde_json::{Value as Json, json};
 
 use self::comparison::{Change, Version};
 use super::Analyses;
@@ -30,7 +32,7 @@ impl<E: Env> Analyses<E> {
     pub(crate) async fn preview_key_policy(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let target = Target::of(ctx)?;
         if ctx.state.is_aws_managed(&target.key) {
             return Err(KmsError::unsupported(format!(
@@ -38,7 +40,7 @@ impl<E: Env> Analyses<E> {
                 target.arn
             )));
         }
-        let source = (PolicyKind::Key, "key policy", ctx.request.text("PolicyDocument"));
+        let source = (PolicyKind::Key, "key policy", ctx.request.text(p::PolicyDocument));
         let document = self
             .host
             .costly_decisions
@@ -48,10 +50,11 @@ impl<E: Env> Analyses<E> {
         let policy = principals::bind(ctx.state, document, &[ctx.requester.identity.home])?;
         let locks_out_caller = locks_out(&ctx.requester, &target, &policy);
         let calls = self.calls_on(ctx, &[target.key.id]).await?;
-        let preview = move |analysis: &Analysis| analysis.preview(&target, &policy, calls.as_ref());
-        let mut response = self.analyze_for(ctx, SEARCH_TIME, preview).await?;
-        response["LocksOutCaller"] = locks_out_caller.into();
-        Ok(response)
+        let preview = move |analysis: &Analysis| {
+            Ok(Preview { locks_out_caller, ..analysis.preview(&target, &policy, calls.as_ref())? }
+                .into())
+        };
+        self.analyze_for(ctx, SEARCH_TIME, preview).await
     }
 }
 
@@ -97,7 +100,7 @@ impl Analysis {
         target: &Target,
         policy: &BoundPolicy,
         calls: Option<&KeyCalls>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<Preview, KmsError> {
         let current = self.state.key_policy(&target.key);
         let versions = [Version::of(current)?, Version::of(policy)?];
         let subjects = self.subjects(&target.key, &[current, policy], calls);
@@ -109,11 +112,19 @@ impl Analysis {
                     && reach_of(&check.request()).0 != Reach::Never
             });
         let row = |subject: &Subject<'_>| self.changes(target, subject, &versions);
-        let mut response = self.page_of(("Changes", 'v'), &subjects, row)?;
-        response["KeyArn"] = target.arn.as_str().into();
-        response["LocksOut"] = (!has_administrator).into();
-        KeyCalls::describe(calls, &mut response);
-        Ok(response)
+        let (changes, marker, searched) = self.page_of('v', &subjects, row)?;
+        let (since, not_covered) = KeyCalls::coverage(calls);
+        Ok(Preview {
+            key_arn: target.arn.clone(),
+            changes,
+            marker,
+            searched,
+            locks_out: !has_administrator,
+            locks_out_caller: None,
+            usage_hidden: calls.is_none(),
+            since,
+            not_covered,
+        })
     }
 
     /// Returns the row of a subject, unless its access stays the same.
@@ -122,7 +133,7 @@ impl Analysis {
         target: &Target,
         subject: &Subject<'_>,
         versions: &[Version<'_>; 2],
-    ) -> Option<Json> {
+    ) -> Option<AccessChange> {
         let (mut gains, mut loses, mut last_hours) = (Vec::new(), Vec::new(), BTreeMap::new());
         let (mut narrowed, mut widened, mut changed) = (Vec::new(), Vec::new(), Vec::new());
         let mut has_change = false;
@@ -135,27 +146,30 @@ impl Analysis {
             match change {
                 None | Some(Change::Same) => continue,
                 Some(Change::Gains { is_conditional }) => {
-                    gains.push(json!({"Action": action, "Conditional": is_conditional}));
+                    gains.push(GainedAction {
+                        action: action.to_owned(),
+                        conditional: is_conditional,
+                    });
                 }
-                Some(Change::Loses) => loses.push(json!({"Action": action, "LastHour": last()})),
-                Some(Change::Narrowed) => narrowed.push(action),
-                Some(Change::Widened) => widened.push(action),
-                Some(Change::Changed) => changed.push(action),
+                Some(Change::Loses) => {
+                    loses.push(LostAction { action: action.to_owned(), last_hour: last() })
+                }
+                Some(Change::Narrowed) => narrowed.push(action.to_owned()),
+                Some(Change::Widened) => widened.push(action.to_owned()),
+                Some(Change::Changed) => changed.push(action.to_owned()),
             }
             has_change = true;
-            last_hours.extend(last().map(|hour| (action, hour)));
+            last_hours.extend(last().map(|hour| (action.to_owned(), hour)));
         }
-        has_change.then(|| {
-            json!({
-                "Arn": subject.arn,
-                "Gains": gains,
-                "Loses": loses,
-                "Narrowed": narrowed,
-                "Widened": widened,
-                "Changed": changed,
-                "LastHours": last_hours,
-                "CallsOf": subject.calls_of,
-            })
+        has_change.then(|| AccessChange {
+            arn: subject.arn.clone(),
+            gains,
+            loses,
+            narrowed,
+            widened,
+            changed,
+            last_hours,
+            calls_of: subject.calls_of.map(str::to_owned),
         })
     }
 

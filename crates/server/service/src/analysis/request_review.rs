@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use keyward_api::ActionResponse;
 use keyward_api::Operation;
 use keyward_api::request_review::{
     Affected, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
@@ -11,7 +12,7 @@ use keyward_env::Env;
 use keyward_model::{EntityKind, KmsError};
 use keyward_policy::{PolicyKind, Reach};
 use keyward_state::{Approval, Document, Entity, PolicyChange};
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
 use super::Analyses;
 use super::indirect::token_name;
@@ -26,7 +27,10 @@ use crate::identities::context::{ActionContext, date};
 const NAMES_MAX: usize = 200;
 
 impl<E: Env> Analyses<E> {
-    pub(crate) async fn review_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn review_request(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         let request = ctx.approval()?.clone();
         let key = || ctx.state.key(&request.parameter("keyArn")?.rsplit_once('/')?.1.parse().ok()?);
         let mut review = RequestReview::default();
@@ -47,7 +51,7 @@ impl<E: Env> Analyses<E> {
             let of_policy = move |analysis: &Analysis| Ok(analysis.review_policies(&request));
             review.policies = self.analyze_for(ctx, SEARCH_TIME, of_policy).await?;
         }
-        Ok(json!(review))
+        Ok(review.into())
     }
 }
 

@@ -5,13 +5,14 @@ mod decider;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{KeyCaller, Places, ReviewPage, ReviewedKey, SetId, SharedAccess};
 use keyward_api::{Operation, Plane};
 use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, PrincipalArn};
 use keyward_state::RegionVersion;
 use keyward_usage::Hour;
-use keyward_usage::review::{KeyCaller, Places, ReviewPage, ReviewedKey, SetId, SharedAccess};
-use serde_json::{Value as Json, json};
 
 use self::decider::{Can, Decider};
 use super::Analyses;
@@ -29,10 +30,13 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 const PAGE_BYTES: usize = 1_500_000;
 
 impl<E: Env> Analyses<E> {
-    pub(crate) async fn review_access(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn review_access(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         ctx.state.version().require(RegionVersion::AUDITORS, "an access review")?;
-        let after = resolve::marker('r', ctx.request.get("Marker"))?;
-        let limit = ctx.request.number("MaxItems").unwrap_or(PAGE_KEYS) as usize;
+        let after = resolve::marker('r', ctx.request.get(p::Marker))?;
+        let limit = ctx.request.number(p::MaxItems).unwrap_or(PAGE_KEYS) as usize;
         let keys = ctx.state.list_keys(ctx.account, after, limit).items;
         let calls = self.calls_on(ctx, &keys).await?.ok_or_else(|| {
             ctx.requester.denied("keyward:GetUsage", "*", "because a review shows calls")
@@ -42,7 +46,7 @@ impl<E: Env> Analyses<E> {
 }
 
 impl Analysis {
-    fn review(&self, keys: &[KeyId], calls: &KeyCalls) -> Json {
+    fn review(&self, keys: &[KeyId], calls: &KeyCalls) -> ActionResponse {
         let roles = Roles::new(self);
         let mut review = Review::new(self, &roles);
         let (mut reviewed, mut last) = (Vec::new(), None);
@@ -54,23 +58,25 @@ impl Analysis {
             last = Some(key.id);
         }
         let (Tables { names, sets, .. }, assumable_by) = (review.tables, review.assumable_by);
+
+        let has_more =
+            |last: &KeyId| !self.state.list_keys(self.account, Some(*last), 1).items.is_empty();
+        let (since, not_covered) = KeyCalls::coverage(Some(calls));
         let page = ReviewPage {
             names: names.into_list(),
             sets: sets.into_list(),
             keys: reviewed,
             assumable_by,
+            marker: last.filter(has_more).map(|id| resolve::marker_of('r', &id.to_string())),
+            account: self.account.to_string(),
+            region: self.region.to_string(),
+            since: since.unwrap_or_default(),
+            until: calls.hours.end.to_string(),
+            usage_hidden: false,
+            not_covered,
+            not_included: NOT_INCLUDED.to_owned(),
         };
-        let mut response = json!(page);
-        let has_more =
-            |last: &KeyId| !self.state.list_keys(self.account, Some(*last), 1).items.is_empty();
-        response["Marker"] =
-            last.filter(has_more).map(|id| resolve::marker_of('r', &id.to_string())).into();
-        response["Account"] = self.account.to_string().into();
-        response["Region"] = self.region.as_str().into();
-        response["Until"] = calls.hours.end.to_string().into();
-        response["NotIncluded"] = NOT_INCLUDED.into();
-        KeyCalls::describe(Some(calls), &mut response);
-        response
+        page.into()
     }
 }
 
@@ -232,7 +238,7 @@ impl<'a> Review<'a> {
         calls: &BTreeMap<PrincipalArn, Calls>,
     ) -> Option<ReviewedKey> {
         let (state, key, access) = (&self.analysis.state, &target.key, self.access(target));
-        let asked = self.analysis.request.get("Principal");
+        let asked = self.analysis.request.get(p::Principal);
         if asked.is_some() && access.is_empty() {
             return None;
         }
@@ -307,7 +313,7 @@ fn assumers(roles: &Roles<'_>, role: &Requester<'_>) -> BTreeSet<String> {
 
 /// With `Principal`, a review concerns only that one, and the roles that it can assume.
 fn is_asked(analysis: &Analysis, roles: &Roles<'_>, one: &Requester<'_>) -> bool {
-    analysis.request.get("Principal").is_none_or(|arn| {
+    analysis.request.get(p::Principal).is_none_or(|arn| {
         !analysis.is_hidden(one)
             && (one.identity.principal.arn.as_str() == arn || assumers(roles, one).contains(arn))
     })

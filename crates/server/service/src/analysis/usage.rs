@@ -3,11 +3,13 @@
 use std::ops::Range;
 use std::time::Duration;
 
+use keyward_api::ActionResponse;
 use keyward_api::KeyName;
+use keyward_api::actions::parameters as p;
 use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, NodeId, Timestamp};
+use keyward_usage::Report;
 use keyward_usage::{Gap, GapKind, Hour, Query, RETENTION_MONTHS};
-use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -22,40 +24,38 @@ use crate::searches::Searcher;
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
 
 impl<E: Env> Analyses<E> {
-    pub(crate) async fn get_usage(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn get_usage(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         let request = ctx.request;
-        let by = serde_json::from_value(request.get("GroupBy").unwrap_or("key").into());
+        let by = serde_json::from_value(request.get(p::GroupBy).unwrap_or("key").into());
         let this_month = self
             .usage
             .usage_query(by.map_err(|error| KmsError::validation(format!("GroupBy: {error}")))?)?;
-        let principal = request.get("Principal").map(|text| {
+        let principal = request.get(p::Principal).map(|text| {
             text.parse().map_err(|error| KmsError::validation(format!("'{text}' is {error}")))
         });
-        let sees_all = ctx.requester.identity.is_operator() && request.get("Account").is_none();
+        let sees_all = ctx.requester.identity.is_operator() && request.get(p::Account).is_none();
         let (hours, removed) = ctx.period(&this_month.hours)?;
         let query = Query {
             hours: hours.clone(),
             account: (!sees_all).then_some(ctx.account),
-            key: request.get("KeyId").map(|text| ctx.reported_key(text)).transpose()?,
+            key: request.get(p::KeyId).map(|text| ctx.reported_key(text)).transpose()?,
             principal: principal.transpose()?,
-            after: resolve::marker('u', request.get("Marker"))?.unwrap_or_default(),
+            after: resolve::marker('u', request.get(p::Marker))?.unwrap_or_default(),
             ..this_month
         };
         let searcher = Searcher::of(&ctx.requester);
         let missing = self.flush_all_nodes(ctx, FLUSH_TIMEOUT).await?;
-        let report = self.usage.report_for(searcher, query, ctx.deadline).await?;
+        let mut report = self.usage.report_for(searcher, query, ctx.deadline).await?;
         let last = report.rows.last().filter(|_| report.is_truncated);
-        let mut response = json!(report);
-        for (index, row) in report.rows.iter().enumerate() {
-            if let Some(alias) = ctx.alias_of(&row.name) {
-                response["Rows"][index]["Alias"] = alias.into();
-            }
+        report.marker = last.map(|row| resolve::marker_of('u', &row.name));
+        for row in &mut report.rows {
+            row.alias = ctx.alias_of(&row.name).map(str::to_owned);
         }
-        response["Marker"] = last.map(|row| resolve::marker_of('u', &row.name)).into();
         let gaps = self.usage_gaps((&hours, removed), &missing, report.calls_without_details);
-        response["NotCovered"] = json!(gaps);
-        response["MissingNodes"] = missing.into();
-        Ok(response)
+        Ok(Report { not_covered: Some(gaps), missing_nodes: missing, ..report }.into())
     }
 
     /// Brings the newest calls into this node's totals. Returns the nodes that did not send theirs.
@@ -98,7 +98,10 @@ impl<E: Env> Analyses<E> {
 }
 
 impl ActionContext<'_> {
-    pub(super) fn time(&self, parameter: &str) -> Result<Option<Timestamp>, KmsError> {
+    pub(super) fn time(
+        &self,
+        parameter: impl p::Parameter<p::Single>,
+    ) -> Result<Option<Timestamp>, KmsError> {
         let parse = |text| match OffsetDateTime::parse(text, &Rfc3339) {
             Ok(time) => Ok(Timestamp(time.unix_timestamp() * 1000)),
             Err(_) => Err(KmsError::validation(format!(
@@ -115,8 +118,8 @@ impl ActionContext<'_> {
         default: &Range<Hour>,
     ) -> Result<(Range<Hour>, Option<Gap>), KmsError> {
         let retained = Hour(default.end.0.saturating_sub(1)).oldest_retained()..default.end;
-        let start = self.time("Since")?.map_or(default.start, Hour::of);
-        let end = self.time("Until")?.map_or(retained.end, Hour::at_or_after);
+        let start = self.time(p::Since)?.map_or(default.start, Hour::of);
+        let end = self.time(p::Until)?.map_or(retained.end, Hour::at_or_after);
         let hours = start.max(retained.start)..end.min(retained.end);
         if hours.is_empty() {
             return Err(KmsError::validation(format!(

@@ -1,12 +1,12 @@
 //! Web identities in simulations and in `who-can`.
 
+use keyward_api::responses::AbleSubject;
 use keyward_model::KmsError;
 use keyward_policy::{
     ASSUME_ROLE_WITH_WEB_IDENTITY, Claim, ConditionKey, Context, FurtherClaims,
     ROLE_AUTHORIZED_BY_IDP, Request, TrustedSubject, Value, WebIdentity, issuer_of,
 };
 use keyward_state::{Entity, OidcProvider, State};
-use serde_json::{Value as Json, json};
 
 use crate::access::authorize::conditions::NoParameters;
 use crate::access::authorize::spellings::could;
@@ -164,7 +164,7 @@ fn is_conditional(request: &Request<'_, '_>, known: &[Claim]) -> Option<bool> {
 pub(super) fn subjects_that_pass<'a>(
     check: &'a Check<'a>,
     next: Option<&'a Check<'a>>,
-) -> impl Iterator<Item = Json> {
+) -> impl Iterator<Item = AbleSubject> {
     let requester = check.requester;
     let role = requester.identity.entity;
     let trusted = role.and_then(|role| role.trust.as_ref()).into_iter();
@@ -190,13 +190,13 @@ pub(super) fn subjects_that_pass<'a>(
             is_conditional(&with_claims.request(), &known)?,
             next.map_or(Some(false), |next| is_conditional(&next.request(), &[]))?,
         ];
-        Some(json!({
-            "Issuer": format!("https://{}", identity.issuer()),
-            "Provider": provider,
-            "Subject": subject,
-            "IsPattern": is_pattern,
-            "Conditional": steps.contains(&true),
-            "Via": next.map(|_| requester.identity.arn()),
-        }))
+        Some(AbleSubject {
+            issuer: format!("https://{}", identity.issuer()),
+            provider: provider.to_owned(),
+            subject: subject.to_string(),
+            is_pattern,
+            conditional: steps.contains(&true),
+            via: next.map(|_| requester.identity.arn().to_owned()),
+        })
     })
 }

@@ -3,19 +3,21 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use keyward_api::ActionResponse;
 use keyward_api::Request;
-use keyward_api::actions::{Action, Handler};
+use keyward_api::actions::parameters as p;
+use keyward_api::actions::{Action, Approval as ActionNeeds, Handler};
 use keyward_api::guards::Approval as Needs;
+use keyward_api::responses::{Done, OpenRequest, OpenRequests, TwoPersonRule};
 use keyward_api::{Operation, RPCS, Rpc, Value as Member};
 use keyward_audit::Value;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::POLICY_BYTES_MAX;
-use keyward_model::{KeyArn, KmsError, Timestamp};
+use keyward_model::{KeyArn, KmsError, Reason, Timestamp};
 use keyward_state::{
     Approval, ApprovalRule, ApprovalStatus, ApproverProof, Command, RegionVersion, Reply, State,
 };
-use serde_json::{Value as Json, json};
 
 use super::context::{ActionContext, date};
 use super::{Identities, request_digest};
@@ -127,7 +129,7 @@ fn can_need_approval(name: &str) -> bool {
         || Needs::GROUPS.iter().any(|(_, group)| *group == name)
         || RPCS.iter().any(is_rpc)
         || Action::named(name).is_some_and(|action| {
-            matches!(action.handler, Handler::Write(..) | Handler::AssumeRole)
+            matches!(action.guards.approval, ActionNeeds::IfNamed | ActionNeeds::InIdentityChanges)
         })
 }
 
@@ -196,31 +198,31 @@ impl GuardedCall {
 
     pub(crate) fn of_action(ctx: &ActionContext<'_>) -> Result<Option<Self>, KmsError> {
         let (action, identity) = (ctx.request.action, &ctx.requester.identity);
-        let is_needed = match action.handler {
-            // Nobody should have to approve an invalid rule.
-            Handler::SetApprovalRule => ctx.new_rule().map(|_| true)?,
-            Handler::SealBreakGlass => ctx.new_seal().map(|_| true)?,
-            Handler::SetServiceScope => ctx.service_scope_command().map(|_| true)?,
-            Handler::Write(..)
-                if identity.is_operator() || is_named(ctx.state, IDENTITY_CHANGES) =>
-            {
-                true
+        // Nobody should have to approve an invalid rule.
+        match action.handler {
+            Handler::SetApprovalRule => drop(ctx.new_rule()?),
+            Handler::SealBreakGlass => drop(ctx.new_seal()?),
+            Handler::SetServiceScope => drop(ctx.service_scope_command()?),
+            _ => {}
+        }
+        let names = |name| is_named(ctx.state, name);
+        let is_needed = match action.guards.approval {
+            ActionNeeds::Never => false,
+            ActionNeeds::Always => true,
+            ActionNeeds::IfNamed => names(action.name()),
+            ActionNeeds::InIdentityChanges => {
+                identity.is_operator() || names(IDENTITY_CHANGES) || names(action.name())
+// Whoever decides which tokens a provider accepts can become the roles that trust it.
+|| (ctx.widens_provider() && names("UpdateAssumeRolePolicy"))
+|| (ctx.sets_provider_keys() && names("UpdateOpenIDConnectProviderKeys"))
             }
-            // Whoever decides which tokens a provider accepts can become the roles that trust it.
-            _ if ctx.widens_provider() && is_named(ctx.state, "UpdateAssumeRolePolicy") => true,
-            _ if ctx.sets_provider_keys()
-                && is_named(ctx.state, "UpdateOpenIDConnectProviderKeys") =>
-            {
-                true
-            }
-            _ => is_named(ctx.state, action.name()),
         };
         if !is_needed {
             return Ok(None);
         }
         // An invalid URL can contain a password. Approvers would not see it, and its hash would let
         // its readers test guesses.
-        if ctx.state.approval_rule().is_some() && ctx.request.get("Url").is_some() {
+        if ctx.state.approval_rule().is_some() && ctx.request.get(p::Url).is_some() {
             ctx.new_provider()?;
         }
         let parameters = ctx.request.public_parameters();
@@ -329,59 +331,68 @@ impl<E: Env> Identities<E> {
         };
         let (account, key) = Concern::of(&approval).map(|it| (it.account, it.key)).unzip();
         let key = key.flatten().unwrap_or_default();
-        let reason =
-            match self.host.change(deadline, Command::UseApproval(Box::new(approval))).await? {
-                Reply::Approval(
-                    id,
-                    ref status @ (ApprovalStatus::Approved(ref by)
-                    | ApprovalStatus::ApprovedWithHolderKey(ref by)),
-                ) => {
-                    let details = [
-                        ("approvalId", id.as_str()),
-                        ("operation", operation),
-                        ("requester", identity.arn()),
-                        ("approver", by.as_str()),
-                    ];
-                    let details =
-                        details.into_iter().chain(account.as_deref().map(|id| ("accountId", id)));
-                    let details: Vec<_> =
-                        details.map(|(name, text)| (name, Value::Str(text))).collect();
-                    self.host
-                        .audit
-                        .required_event(self.host.env(), "UseApproval", &key, &details)
-                        .await?;
-                    return Ok(matches!(status, ApprovalStatus::ApprovedWithHolderKey(_)));
-                }
-                Reply::Approval(id, ApprovalStatus::Denied(by)) => {
-                    format!("{by} has denied approval id {id}. Repeating the call asks again")
-                }
-                Reply::Approval(id, ApprovalStatus::Pending) => format!(
+        let (text, reason, id) = match self
+            .host
+            .change(deadline, Command::UseApproval(Box::new(approval)))
+            .await?
+        {
+            Reply::Approval(
+                id,
+                ref status @ (ApprovalStatus::Approved(ref by)
+                | ApprovalStatus::ApprovedWithHolderKey(ref by)),
+            ) => {
+                let details = [
+                    ("approvalId", id.as_str()),
+                    ("operation", operation),
+                    ("requester", identity.arn()),
+                    ("approver", by.as_str()),
+                ];
+                let details =
+                    details.into_iter().chain(account.as_deref().map(|id| ("accountId", id)));
+                let details: Vec<_> =
+                    details.map(|(name, text)| (name, Value::Str(text))).collect();
+                self.host
+                    .audit
+                    .required_event(self.host.env(), "UseApproval", &key, &details)
+                    .await?;
+                return Ok(matches!(status, ApprovalStatus::ApprovedWithHolderKey(_)));
+            }
+            Reply::Approval(id, ApprovalStatus::Denied(by)) => (
+                format!("{by} has denied approval id {id}. Repeating the call asks again"),
+                Reason::ApprovalDenied,
+                id,
+            ),
+            Reply::Approval(id, ApprovalStatus::Pending) => (
+                format!(
                     "it needs a second person: approval id {id} is pending. Repeat the call after \
                      `keyward approval approve {id}`{same_key}"
                 ),
-                other => {
-                    return Err(internal_error("unexpected response type", &format!("{other:?}")));
-                }
-            };
-        deny(&reason)
+                Reason::ApprovalPending,
+                id,
+            ),
+            other => {
+                return Err(internal_error("unexpected response type", &format!("{other:?}")));
+            }
+        };
+        deny(&text).map_err(|error| error.about(reason, id))
     }
 
     pub(crate) async fn set_approval_rule(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         self.host
             .change(ctx.deadline, Command::SetApprovalRule(ctx.new_rule()?))
             .await
-            .map(|_| json!({}))
+            .map(|_| Done {}.into())
     }
 
     pub(crate) async fn decide_approval(
         &self,
         ctx: &ActionContext<'_>,
         approved: bool,
-    ) -> Result<Json, KmsError> {
-        let (approval, holder_key) = (ctx.approval()?, ctx.request.get("HolderKeySha256"));
+    ) -> Result<ActionResponse, KmsError> {
+        let (approval, holder_key) = (ctx.approval()?, ctx.request.get(p::HolderKeySha256));
         let (id, by) = (approval.id.clone(), ctx.requester.identity.principal.arn.clone());
         if let Some(key) = holder_key {
             ctx.state.version().require(RegionVersion::GUARDS, "confirming a holder's key")?;
@@ -399,32 +410,36 @@ impl<E: Env> Identities<E> {
         self.host
             .change(ctx.deadline, Command::DecideApproval { id, by, approved, proof })
             .await
-            .map(|_| json!({}))
+            .map(|_| Done {}.into())
     }
 
-    pub(crate) async fn justify_request(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn justify_request(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         ctx.state.version().require(RegionVersion::AUDITORS, "the reason of a request")?;
         let (id, reason) =
-            (ctx.approval()?.id.clone(), ctx.request.text("Reason").trim().to_owned());
+            (ctx.approval()?.id.clone(), ctx.request.text(p::Reason).trim().to_owned());
         if reason.is_empty() {
             return Err(KmsError::validation("the reason is blank: say why you ask"));
         }
         self.host
             .change(ctx.deadline, Command::JustifyApproval { id, reason })
             .await
-            .map(|_| json!({}))
+            .map(|_| Done {}.into())
     }
 }
 
 impl<'a> ActionContext<'a> {
     fn new_rule(&self) -> Result<Option<ApprovalRule>, KmsError> {
-        if let Some(name) = self.request.list("Operations").find(|name| !can_need_approval(name)) {
+        if let Some(name) = self.request.list(p::Operations).find(|name| !can_need_approval(name)) {
             return Err(KmsError::validation(format!(
                 "'{name}' cannot need approval: name an operation that changes something, \
                  Destruction, Access, IdentityChanges, Resealing or Restore"
             )));
         }
-        for name in self.request.list("Operations").filter(|name| GROUPS_BY_EFFECT.contains(name)) {
+        for name in self.request.list(p::Operations).filter(|name| GROUPS_BY_EFFECT.contains(name))
+        {
             self.state.version().require(RegionVersion::GUARDS, &format!("the group {name}"))?;
         }
         let approver = |arn: &str| {
@@ -437,16 +452,16 @@ impl<'a> ActionContext<'a> {
             })
         };
         let rule = ApprovalRule {
-            operations: self.request.list("Operations").map(str::to_owned).collect(),
-            approvers: self.request.list("Approvers").map(approver).collect::<Result<_, _>>()?,
-            valid_seconds: self.request.number("ValidSeconds").unwrap_or(VALID_SECONDS_DEFAULT),
+            operations: self.request.list(p::Operations).map(str::to_owned).collect(),
+            approvers: self.request.list(p::Approvers).map(approver).collect::<Result<_, _>>()?,
+            valid_seconds: self.request.number(p::ValidSeconds).unwrap_or(VALID_SECONDS_DEFAULT),
         };
         Ok(Some(rule).filter(|rule| !rule.operations.is_empty()))
     }
 
     /// Returns the approval that the request names.
     pub(crate) fn approval(&self) -> Result<&'a Approval, KmsError> {
-        let id = self.request.text("ApprovalId");
+        let id = self.request.text(p::ApprovalId);
         let approval =
             self.state.approvals().get(id).filter(|approval| self.requester.now < approval.expires);
         Ok(approval.ok_or_else(|| {
@@ -488,7 +503,7 @@ impl<'a> ActionContext<'a> {
 
     /// Returns whether the request asks about exactly a key policy that the caller reviews.
     pub(crate) fn is_about_reviewed_policy(&self) -> bool {
-        let (Some(policy), key) = (self.request.get("PolicyDocument"), self.request.get("KeyId"))
+        let (Some(policy), key) = (self.request.get(p::PolicyDocument), self.request.get(p::KeyId))
         else {
             return false;
         };
@@ -510,15 +525,13 @@ impl<'a> ActionContext<'a> {
         Some(principals::shown_text(self.state, self.state.key_policy(key)))
     }
 
-    pub(crate) fn list_approvals(&self) -> Result<Json, KmsError> {
+    pub(crate) fn list_approvals(&self) -> Result<ActionResponse, KmsError> {
         let identity = &self.requester.identity;
         let visible = self
             .open_approvals()
             .filter(|one| self.may_decide(one) || one.requester == identity.reference());
-        let mut response = self.page(
-            "Approvals",
-            visible.map(|one| (format!("{}{}", one.expires.0, one.id), one)),
-            |one| {
+        let (approvals, marker) =
+            self.page(visible.map(|one| (format!("{}{}", one.expires.0, one.id), one)), |one| {
                 let (status, by) = match &one.status {
                     ApprovalStatus::Pending => ("Pending", None),
                     ApprovalStatus::Approved(by) | ApprovalStatus::ApprovedWithHolderKey(by) => {
@@ -530,26 +543,30 @@ impl<'a> ActionContext<'a> {
                 if one.source != one.requester.arn {
                     parameters.insert("sessionOf".to_owned(), one.source.to_string());
                 }
-                json!({
-                    "ApprovalId": one.id,
-                    "Requester": one.requester.arn,
-                    "Holders": one.holders.iter().collect::<Vec<_>>(),
-                    "Operation": one.operation,
-                    "Parameters": parameters,
-                    "Status": status,
-                    "Reason": Some(&one.reason).filter(|reason| !reason.is_empty()),
-                    "DecidedBy": by,
-                    "Expiration": date(one.expires),
-                    "CanReview": self.reviews(one),
-                    "PresentPolicy": self.present_policy(one),
-                })
-            },
-        )?;
-        response["Rule"] = self.state.approval_rule().as_ref().map_or(Json::Null, |rule| {
+                OpenRequest {
+                    approval_id: one.id.clone(),
+                    requester: one.requester.arn.to_string(),
+                    holders: one.holders.iter().map(ToString::to_string).collect(),
+                    operation: one.operation.clone(),
+                    parameters,
+                    status: status.to_owned(),
+                    reason: Some(one.reason.clone()).filter(|reason| !reason.is_empty()),
+                    decided_by: by.map(ToString::to_string),
+                    expiration: date(one.expires),
+                    can_review: self.reviews(one),
+                    present_policy: self.present_policy(one),
+                }
+            })?;
+        let rule = self.state.approval_rule().as_ref().map(|rule| {
             let approvers = rule.approvers.iter().map(|approver| &approver.arn);
-            let approvers: Vec<_> = approvers.filter(|arn| identity.is_operator() || arn.account() == self.account).collect();
-            json!({"Operations": rule.operations, "Approvers": approvers, "ValidSeconds": rule.valid_seconds})
+            let approvers =
+                approvers.filter(|arn| identity.is_operator() || arn.account() == self.account);
+            TwoPersonRule {
+                operations: rule.operations.iter().cloned().collect(),
+                approvers: approvers.map(ToString::to_string).collect(),
+                valid_seconds: rule.valid_seconds,
+            }
         });
-        Ok(response)
+        Ok(OpenRequests { approvals, rule, is_truncated: marker.is_some(), marker }.into())
     }
 }

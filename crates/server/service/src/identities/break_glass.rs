@@ -4,6 +4,9 @@
 
 use std::time::Duration;
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{Closing, Done, IssuedSession, Opening, Seal, Seals};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError};
@@ -11,7 +14,6 @@ use keyward_state::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Command, Keepers, Openers, RegionVersion,
     SessionKind, State,
 };
-use serde_json::{Value as Json, json};
 use subtle::ConstantTimeEq;
 
 use super::Identities;
@@ -25,12 +27,16 @@ use crate::errors::internal_error;
 
 const ALARM_INTERVAL: Duration = Duration::from_secs(60);
 
+pub(super) fn opened(session: IssuedSession) -> Opening {
+    Opening { credentials: Some(session.credentials), arn: session.arn, ..Opening::default() }
+}
+
 impl<'a> ActionContext<'a> {
     /// Returns the seal that the caller asks to open, and its account: the one of the secret in the
     /// request, or else the one that the caller is a keeper of.
     fn seal_to_open(&self) -> Option<(&'a AccountId, &'a BreakGlass)> {
         let seals = self.state.break_glass();
-        let Some(secret) = self.request.get("Secret") else {
+        let Some(secret) = self.request.get(p::Secret) else {
             return seals.get_key_value(&self.account).filter(|_| self.is_keeper());
         };
         let hash = sha256(secret.as_bytes());
@@ -41,7 +47,7 @@ impl<'a> ActionContext<'a> {
     /// Returns why the caller may not call OpenBreakGlass.
     pub(crate) fn why_not_open_break_glass(&self) -> Option<&'static str> {
         match self.seal_to_open().map(|(_, seal)| &seal.openers) {
-            None if self.request.get("Secret").is_some() => {
+            None if self.request.get(p::Secret).is_some() => {
                 Some("the shares are invalid or were replaced")
             }
             None => Some("it is not a keeper of the account's seal, or has no certificate"),
@@ -64,9 +70,9 @@ impl<'a> ActionContext<'a> {
 
     /// Returns who may open the seal in a request of SealBreakGlass, and the hash of its secret.
     pub(crate) fn new_seal(&self) -> Result<(Openers, Option<[u8; 32]>), KmsError> {
-        let has_keepers =
-            self.request.list("Keepers").next().or(self.request.get("Threshold")).is_some();
-        let hash = match (self.request.get("SecretSha256"), has_keepers) {
+        let has_keepers = self.request.list(p::Keepers).next().is_some()
+            || self.request.number(p::Threshold).is_some();
+        let hash = match (self.request.get(p::SecretSha256), has_keepers) {
             (None, true) => return Ok((Openers::Keepers(self.new_keepers()?), None)),
             (Some(hash), false) => hash,
             _ => {
@@ -104,19 +110,15 @@ impl<'a> ActionContext<'a> {
 
     /// Returns the response of CloseBreakGlass: the changes of the session with this access key.
     /// `latest` lacks them if the account was sealed again.
-    pub(super) fn closed_break_glass(&self, latest: &State, session: &str) -> Json {
+    pub(super) fn closed_break_glass(&self, latest: &State, session: &str) -> Closing {
         let opening = [latest, &**self.state].into_iter().find_map(|state| {
             let opening = state.break_glass().get(&self.account)?.opening.as_ref();
             opening.filter(|one| one.access_key == session)
         });
-        json!({
-            "Account": self.account.to_string(),
-            "Changes": opening.map_or(json!([]), shown_changes),
-            "UnlistedChanges": opening.map_or(0, |opening| opening.unlisted_changes),
-        })
+        shown_changes(self.account, opening)
     }
 
-    pub(crate) fn list_break_glass(&self) -> Json {
+    pub(crate) fn list_break_glass(&self) -> Seals {
         let show = |(account, seal): (&AccountId, &BreakGlass)| {
             let opening = seal.opening.as_ref();
             let is_open = seal.open(self.state, self.requester.now).is_some();
@@ -124,42 +126,45 @@ impl<'a> ActionContext<'a> {
                 .keepers()
                 .iter()
                 .flat_map(|one| &one.principals)
-                .map(|one| &one.arn)
+                .map(|one| one.arn.to_string())
                 .collect::<Vec<_>>();
             let waiting = seal.keepers().filter(|_| opening.is_none());
             let consents = waiting
                 .into_iter()
                 .flat_map(|one| keepers::consents(self.state, one, self.requester.now));
-            json!({
-                "Account": account.to_string(),
-                "Status": opening.map_or("Sealed", |_| if is_open { "Open" } else { "Used" }),
-                "OpenedBy": opening.map(|opening| &opening.by),
-                "Reason": opening.map(|opening| &opening.reason),
-                "Expiration": opening.map(|opening| date(opening.expires)),
-                "Keepers": principals,
-                "Threshold": seal.keepers().map(|one| one.threshold),
-                "Consents": consents.map(|one| &one.keeper.principal.arn).collect::<Vec<_>>(),
-                "HasEnoughKeepers": waiting.map(|one| keepers::can_open(self.state, one)),
-                "Changes": opening.map_or(json!([]), shown_changes),
-                "UnlistedChanges": opening.map_or(0, |opening| opening.unlisted_changes),
-            })
+            Seal {
+                changed: shown_changes(*account, opening),
+                status: opening
+                    .map_or("Sealed", |_| if is_open { "Open" } else { "Used" })
+                    .to_owned(),
+                opened_by: opening.map(|opening| opening.by.to_string()),
+                reason: opening.map(|opening| opening.reason.clone()),
+                expiration: opening.and_then(|opening| date(opening.expires)),
+                keepers: principals,
+                threshold: seal.keepers().map(|one| one.threshold),
+                consents: consents.map(|one| one.keeper.principal.arn.to_string()).collect(),
+                has_enough_keepers: waiting.map(|one| keepers::can_open(self.state, one)),
+            }
         };
-        json!({"Accounts": self.state.break_glass().iter().map(show).collect::<Json>()})
+        Seals { accounts: self.state.break_glass().iter().map(show).collect() }
     }
 }
 
 impl<E: Env> Identities<E> {
-    pub(crate) async fn seal_break_glass(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn seal_break_glass(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<ActionResponse, KmsError> {
         let (openers, hash) = ctx.new_seal()?;
         let secret_hash = hash.unwrap_or_else(|| {
             let mut id = [0; 32];
             self.host.entropy.fill(&mut id);
             id
         });
-        let seconds = ctx.request.number("DurationSeconds").unwrap_or(HOUR_SECONDS);
+        let seconds = ctx.request.number(p::DurationSeconds).unwrap_or(HOUR_SECONDS);
         let command =
             Command::SealBreakGlass { account: ctx.account, secret_hash, seconds, openers };
-        self.host.change(ctx.deadline, command).await.map(|_| json!({}))
+        self.host.change(ctx.deadline, command).await.map(|_| Done {}.into())
     }
 
     /// Records the caller's consent, and returns the response, unless the caller completes a quorum.
@@ -168,7 +173,7 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'_>,
         seal: &BreakGlass,
         keepers: &Keepers,
-    ) -> Result<Option<Json>, KmsError> {
+    ) -> Result<Option<Opening>, KmsError> {
         if seal.opening.is_some() {
             return Err(KmsError::new(
                 ErrorCode::KMSInvalidStateException,
@@ -184,17 +189,23 @@ impl<E: Env> Identities<E> {
         if keepers::is_quorum(ctx.state, keepers, &holders) {
             return Ok(None);
         }
-        let response = json!({
-            "Consents": consents.iter().map(|one| &one.keeper.principal.arn).collect::<Vec<_>>(),
-            "Threshold": keepers.threshold,
-            "ConsentExpiration": consents.iter().map(|one| one.keeper.ends).min().and_then(date),
-        });
+        let response = Opening {
+            consents: Some(
+                consents.iter().map(|one| one.keeper.principal.arn.to_string()).collect(),
+            ),
+            threshold: Some(keepers.threshold),
+            consent_expiration: consents.iter().map(|one| one.keeper.ends).min().and_then(date),
+            ..Opening::default()
+        };
         let (account, secret_hash, consent) = (ctx.account, seal.secret_hash, Box::new(own));
         let command = Command::ConsentToBreakGlass { account, secret_hash, consent };
         self.host.change(ctx.deadline, command).await.map(|_| Some(response))
     }
 
-    pub(crate) async fn open_break_glass(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn open_break_glass(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<Opening, KmsError> {
         let found = ctx.seal_to_open().and_then(|(account, seal)| {
             let arn = EntityKind::Role.arn(*account, &format!("/{BREAK_GLASS_ROLE}"));
             Some((seal, ctx.state.entity(&ctx.state.region_id(), &arn)?))
@@ -209,7 +220,7 @@ impl<E: Env> Identities<E> {
         let source = ctx.requester.identity.source().arn;
         let name = source.as_str().rsplit('/').next().unwrap_or_default();
         let session = ctx.role_session(SessionKind::BreakGlass, role, name, seal.seconds)?;
-        let (secret_hash, reason) = (seal.secret_hash, ctx.request.text("Reason").to_owned());
+        let (secret_hash, reason) = (seal.secret_hash, ctx.request.text(p::Reason).to_owned());
         let response = self
             .issue_session(ctx, session, |session| Command::OpenBreakGlass {
                 secret_hash,
@@ -219,13 +230,13 @@ impl<E: Env> Identities<E> {
             .await?;
         // It may be closed again before the periodic alarm sees it.
         tracing::error!(account = %role.account, by = %source, "break-glass was opened");
-        Ok(response)
+        Ok(opened(response))
     }
 
     pub(crate) async fn close_break_glass(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<Closing, KmsError> {
         let opening = ctx.opening().ok_or_else(|| {
             KmsError::not_found(format!("break-glass of account {} is not open", ctx.account))
         })?;

@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use keyward_api::actions::Handler;
+use keyward_api::responses::{Closing, EmergencyChange};
 use keyward_api::{Request, Value as Member};
 use keyward_env::Env;
-use keyward_model::{KeyArn, KmsError};
+use keyward_model::{AccountId, KeyArn, KmsError};
 use keyward_state::{BreakGlassChange, BreakGlassOpening, Command, RegionVersion};
-use serde_json::{Value as Json, json};
 
 use super::Identities;
 use super::context::{ActionContext, date};
@@ -31,17 +31,19 @@ const DETAILS: [&str; 13] = [
     "userName",
 ];
 
-pub(super) fn shown_changes(opening: &BreakGlassOpening) -> Json {
-    let show = |change: &BreakGlassChange| {
-        json!({
-            "Time": date(change.time),
-            "Caller": change.caller,
-            "Operation": change.operation,
-            "Resource": change.resource,
-            "Details": change.details,
-        })
+pub(super) fn shown_changes(account: AccountId, opening: Option<&BreakGlassOpening>) -> Closing {
+    let show = |BreakGlassChange { time, caller, operation, resource, details }| EmergencyChange {
+        time: date(time),
+        caller,
+        operation,
+        resource,
+        details,
     };
-    opening.changes.iter().map(show).collect()
+    Closing {
+        account: account.to_string(),
+        changes: opening.iter().flat_map(|it| &it.changes).cloned().map(show).collect(),
+        unlisted_changes: opening.map_or(0, |opening| opening.unlisted_changes.into()),
+    }
 }
 
 impl<E: Env> Identities<E> {

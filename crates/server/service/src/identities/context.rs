@@ -5,14 +5,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::ActionRequest;
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Handler, Read, Write};
+use keyward_api::responses::NoItems;
 use keyward_model::limits::TAGS_PER_ENTITY_MAX;
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_oidc::Issuer;
 use keyward_policy::eq_ignore_case;
 use keyward_state::{BUILT_IN_PREFIX, Entity, State};
 use parking_lot::Mutex;
-use serde_json::{Value as Json, json};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -54,7 +56,7 @@ impl<'a> ActionContext<'a> {
         request: &'a ActionRequest,
         deadline: Duration,
     ) -> Result<Self, KmsError> {
-        let account = request.text("Account").parse().unwrap_or(requester.account());
+        let account = request.text(p::Account).parse().unwrap_or(requester.account());
         let mut ctx = Self {
             state,
             requester,
@@ -69,7 +71,7 @@ impl<'a> ActionContext<'a> {
         if account == requester.account() || requester.identity.is_operator() {
             ctx.target = ctx.find_target().map(|target| &**target);
         }
-        for (key, value) in ctx.inherited_tags().chain(request.pairs("Tags")) {
+        for (key, value) in ctx.inherited_tags().chain(request.pairs(p::Tags)) {
             resolve::tag_key(key)?;
             if ctx.tags.keys().any(|known| eq_ignore_case(known, key)) {
                 let message =
@@ -88,36 +90,38 @@ impl<'a> ActionContext<'a> {
 
     /// Returns the parameter that names an entity of this kind.
     pub(crate) fn name(&self, kind: EntityKind) -> Option<&'a str> {
-        self.request.get(match kind {
-            EntityKind::User | EntityKind::Service => "UserName",
-            EntityKind::Group => "GroupName",
-            EntityKind::Role => "RoleName",
-            EntityKind::Policy => "PolicyName",
+        match kind {
+            EntityKind::User | EntityKind::Service => self.request.get(p::UserName),
+            EntityKind::Group => self.request.get(p::GroupName),
+            EntityKind::Role => self.request.get(p::RoleName),
+            EntityKind::Policy => self.request.get(p::PolicyName),
             EntityKind::OidcProvider => {
                 // Denials quote the name, and an invalid URL can contain a password. It creates
                 // nothing, so only its name may be left out.
-                let url = self.request.get("Url")?;
+                let url = self.request.get(p::Url)?;
                 let has_name = Issuer::parse(url).is_ok() || !url.contains(['@', '?', '#']);
-                return Some(url.strip_prefix("https://").filter(|_| has_name).unwrap_or(""));
+                Some(url.strip_prefix("https://").filter(|_| has_name).unwrap_or(""))
             }
-        })
+        }
     }
 
     pub(crate) fn find_target(&self) -> Option<&'a Arc<Entity>> {
         let (state, identity) = (self.state, &self.requester.identity);
-        let at = |parameter| state.entities_at(self.request.text(parameter)).next();
+        let (request, at) = (self.request, |arn| state.entities_at(arn).next());
         let (kind, found) = match self.request.action.handler {
             Handler::AssumeRole => {
-                return at("RoleArn").filter(|role| role.kind == EntityKind::Role);
+                return at(request.text(p::RoleArn)).filter(|role| role.kind == EntityKind::Role);
             }
             Handler::Write(_, Write::Create) => return None,
             Handler::Read(kind, Read::AccessKeyLastUsed) => {
-                let key = state.access_key(self.request.text("AccessKeyId"))?;
+                let key = state.access_key(self.request.text(p::AccessKeyId))?;
                 (kind, state.entity(&state.home_of(key), key.principal.as_str()))
             }
             Handler::Read(kind, _) | Handler::Write(kind, _) => match self.name(kind) {
-                _ if kind == EntityKind::Policy => (kind, at("PolicyArn")),
-                _ if kind == EntityKind::OidcProvider => (kind, at("OpenIDConnectProviderArn")),
+                _ if kind == EntityKind::Policy => (kind, at(request.text(p::PolicyArn))),
+                _ if kind == EntityKind::OidcProvider => {
+                    (kind, at(request.text(p::OpenIDConnectProviderArn)))
+                }
                 Some(name) => (kind, state.entity_named(kind, self.account, name)),
                 None => (kind, state.entity(&identity.home, identity.principal.arn.as_str())),
             },
@@ -134,18 +138,18 @@ impl<'a> ActionContext<'a> {
         let request = self.request;
         match (self.target, request.action.handler) {
             (Some(target), _) => target.arn.clone(),
-            (None, Handler::AssumeRole) => request.text("RoleArn").to_owned(),
+            (None, Handler::AssumeRole) => request.text(p::RoleArn).to_owned(),
             (None, Handler::List(EntityKind::Policy | EntityKind::OidcProvider)) => "*".to_owned(),
             (None, Handler::ListVirtualMfaDevices) => format!("arn:aws:iam::{}:mfa/", self.account),
             (None, Handler::List(kind)) => {
-                kind.arn(self.account, request.get("PathPrefix").unwrap_or("/"))
+                kind.arn(self.account, request.get(p::PathPrefix).unwrap_or("/"))
             }
             (None, Handler::Read(kind, _) | Handler::Write(kind, _)) => match self.name(kind) {
-                Some(name) => {
-                    kind.arn(self.account, &format!("{}{name}", request.get("Path").unwrap_or("/")))
-                }
+                Some(name) => kind
+                    .arn(self.account, &format!("{}{name}", request.get(p::Path).unwrap_or("/"))),
                 None => {
-                    let arn = request.get("PolicyArn").or(request.get("OpenIDConnectProviderArn"));
+                    let arn =
+                        request.get(p::PolicyArn).or(request.get(p::OpenIDConnectProviderArn));
                     arn.unwrap_or("*").to_owned()
                 }
             },
@@ -155,7 +159,7 @@ impl<'a> ActionContext<'a> {
 
     pub(crate) fn target(&self) -> Result<&'a Entity, KmsError> {
         self.target.ok_or_else(|| {
-            match (self.resource().as_str(), self.request.get("AccessKeyId")) {
+            match (self.resource().as_str(), self.request.get(p::AccessKeyId)) {
                 ("*", Some(id)) => {
                     KmsError::not_found(format!("The Access Key with id {id} cannot be found."))
                 }
@@ -170,21 +174,27 @@ impl<'a> ActionContext<'a> {
         })
     }
 
-    /// Returns a page of a list, as the member `name` of a response. Sorts and deduplicates the
-    /// items by their sort keys.
-    pub(crate) fn page<T>(
+    /// Returns the empty list `name`.
+    pub(crate) fn no_items(&self, name: &str) -> Result<ActionResponse, KmsError> {
+        let (items, marker) = self.page([], |()| ())?;
+        Ok(NoItems { list: [(name.to_owned(), items)].into(), is_truncated: false, marker }.into())
+    }
+
+    /// Returns a page of a list, and the marker of the next. Sorts and deduplicates the items by their
+    /// sort keys.
+    pub(crate) fn page<T, Shown: serde::Serialize>(
         &self,
-        name: &str,
         items: impl IntoIterator<Item = (String, T)>,
-        mut show: impl FnMut(T) -> Json,
-    ) -> Result<Json, KmsError> {
-        let after = resolve::marker::<String>('e', self.request.get("Marker"))?.unwrap_or_default();
+        mut show: impl FnMut(T) -> Shown,
+    ) -> Result<(Vec<Shown>, Option<String>), KmsError> {
+        let after =
+            resolve::marker::<String>('e', self.request.get(p::Marker))?.unwrap_or_default();
         let mut items: Vec<_> = items.into_iter().filter(|(text, _)| *text > after).collect();
         items.sort_by(|a, b| a.0.cmp(&b.0));
         items.dedup_by(|a, b| a.0 == b.0);
         // Approvals can be large.
         let default = if self.request.action.handler == Handler::ListApprovals { 5 } else { 100 };
-        let limit = self.request.number("MaxItems").unwrap_or(default) as usize;
+        let limit = self.request.number(p::MaxItems).unwrap_or(default) as usize;
         let (mut shown, mut bytes, mut last, count) = (Vec::new(), 0, String::new(), items.len());
         for (key, item) in items.into_iter().take(limit) {
             if bytes >= PAGE_BYTES {
@@ -195,7 +205,7 @@ impl<'a> ActionContext<'a> {
             shown.push(item);
         }
         let marker = (count > shown.len()).then(|| resolve::marker_of('e', &last));
-        Ok(json!({name: shown, "IsTruncated": marker.is_some(), "Marker": marker}))
+        Ok((shown, marker))
     }
 }
 

@@ -1,6 +1,7 @@
 //! The decisions of actions, and of requests to services. Costly ones leave the async thread.
 
 use keyward_api::ActionRequest;
+use keyward_api::actions::parameters as p;
 use keyward_env::Env;
 use keyward_model::KmsError;
 use keyward_state::BoundPolicy;
@@ -24,7 +25,7 @@ impl<E: Env> Identities<E> {
         if !decisions.are_too_costly() {
             return inline;
         }
-        let (request, deadline) = (copy(ctx.request), ctx.deadline);
+        let (request, deadline) = (ctx.request.clone(), ctx.deadline);
         let caller = ctx.caller.duplicate();
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
         let again = ctx.requester.decide_again(
@@ -51,7 +52,7 @@ impl<E: Env> Identities<E> {
         if !decisions.are_too_costly() {
             return Ok(inline);
         }
-        let request = copy(request);
+        let request = request.clone();
         let stated: Vec<_> =
             stated.0.into_iter().map(|(key, value)| (key, value.to_owned())).collect();
         let (env, costly) = (self.host.env(), &self.host.costly_decisions);
@@ -63,18 +64,14 @@ impl<E: Env> Identities<E> {
     }
 }
 
-fn copy(request: &ActionRequest) -> ActionRequest {
-    ActionRequest { action: request.action, parameters: request.parameters.clone() }
-}
-
 fn denials(
     signer: &Requester<'_>,
     request: &ActionRequest,
     (policy, parameters): (&BoundPolicy, &Assumptions<'_>),
     decisions: &Decisions,
 ) -> Denials {
-    let account = request.text("ResourceAccount").parse().unwrap_or(signer.account());
-    let action = request.text("ActionName");
+    let account = request.text(p::ResourceAccount).parse().unwrap_or(signer.account());
+    let action = request.text(p::ActionName);
     let decide = |resource| {
         if signer.identity.is_operator() {
             return Err(signer.denied(action, resource, "because operators cannot call services"));
@@ -82,6 +79,6 @@ fn denials(
         let check = signer.identity_check(action, resource);
         Check { account, policy: Some(policy), parameters, ..check }.enforce(decisions)
     };
-    let resources = request.list("Resources").take_while(|_| !decisions.are_too_costly());
+    let resources = request.list(p::Resources).take_while(|_| !decisions.are_too_costly());
     resources.filter_map(|name| decide(name).err().map(|error| (name.to_owned(), error))).collect()
 }

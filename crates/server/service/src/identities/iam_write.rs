@@ -1,16 +1,19 @@
 //! The actions of IAM that change something. Each is one Raft command, which checks limits and
 //! references.
 
+use keyward_api::ActionResponse;
 use keyward_api::actions::Write;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{AccessKeyMetadata, Done, NewAccessKey, OneVersion, SecretText};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
+use keyward_model::ground::PolicyName;
 use keyward_model::{EntityKind, ErrorCode, KmsError};
 use keyward_policy::PolicyKind;
 use keyward_state::{
     BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, ProviderChange,
     RegionVersion, Reply, is_later_built_in,
 };
-use serde_json::{Value as Json, json};
 
 use super::Identities;
 use super::context::{ActionContext, date};
@@ -35,9 +38,9 @@ impl ActionContext<'_> {
     /// because it must have the same outcome in earlier binaries.
     fn check_built_in(&self) -> Result<(), KmsError> {
         let version = self.state.version();
-        ["PolicyArn", "PermissionsBoundary"]
+        [self.request.get(p::PolicyArn), self.request.get(p::PermissionsBoundary)]
             .into_iter()
-            .filter_map(|parameter| self.request.get(parameter))
+            .flatten()
             .filter(|arn| is_later_built_in(arn, version))
             .try_for_each(|arn| match is_later_built_in(arn, RegionVersion::SAFE_RETRIES) {
                 true => version.require(RegionVersion::AUDITORS, arn),
@@ -67,7 +70,7 @@ impl<E: Env> Identities<E> {
     pub(super) async fn policy_in(
         &self,
         ctx: &ActionContext<'_>,
-        parameter: &str,
+        parameter: impl p::Parameter<p::Single>,
         kind: PolicyKind,
         name: &str,
     ) -> Result<Document, KmsError> {
@@ -86,16 +89,16 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'_>,
         name: &str,
     ) -> Result<Document, KmsError> {
-        self.policy_in(ctx, "PolicyDocument", PolicyKind::Identity, name).await
+        self.policy_in(ctx, p::PolicyDocument, PolicyKind::Identity, name).await
     }
 
     async fn trust_policy(
         &self,
         ctx: &ActionContext<'_>,
         role: &Entity,
-        parameter: &str,
+        parameter: impl p::Parameter<p::Single>,
     ) -> Result<BoundPolicy, KmsError> {
-        let name = format!("trust policy of role {}", role.name());
+        let name = PolicyName::Trust { role: role.name() }.to_string();
         let document = self.policy_in(ctx, parameter, PolicyKind::Trust, &name).await?;
         match document.policy().open_shared_issuer() {
             Some(reason) => Err(KmsError::malformed_policy(reason)),
@@ -107,7 +110,7 @@ impl<E: Env> Identities<E> {
         &self,
         ctx: &ActionContext<'_>,
         kind: EntityKind,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let (request, arn) = (ctx.request, ctx.resource());
         let mut entity = match kind {
             EntityKind::OidcProvider => ctx.new_provider()?,
@@ -117,17 +120,17 @@ impl<E: Env> Identities<E> {
         ctx.check_built_in()?;
         entity.principal_arn().map_or(Ok(()), |arn| check_path(ctx.state, &arn))?;
         entity.tags = ctx.tags.clone();
-        entity.description = request.text("Description").to_owned();
-        entity.boundary = request.get("PermissionsBoundary").map(str::to_owned);
+        entity.description = request.text(p::Description).to_owned();
+        entity.boundary = request.get(p::PermissionsBoundary).map(str::to_owned);
         entity.session_seconds_max =
-            request.number("MaxSessionDuration").unwrap_or(entity.session_seconds_max);
+            request.number(p::MaxSessionDuration).unwrap_or(entity.session_seconds_max);
         match kind {
             EntityKind::Role => {
-                let trust = self.trust_policy(ctx, &entity, "AssumeRolePolicyDocument").await?;
+                let trust = self.trust_policy(ctx, &entity, p::AssumeRolePolicyDocument).await?;
                 entity.trust = Some(trust);
             }
             EntityKind::Policy => entity.add_version(
-                self.identity_policy(ctx, &format!("policy {}", entity.name())).await?,
+                self.identity_policy(ctx, &PolicyName::Managed(entity.name()).to_string()).await?,
                 ctx.requester.now,
                 true,
             ),
@@ -137,7 +140,11 @@ impl<E: Env> Identities<E> {
         self.describe_changed(ctx, &arn).await
     }
 
-    async fn describe_changed(&self, ctx: &ActionContext<'_>, arn: &str) -> Result<Json, KmsError> {
+    async fn describe_changed(
+        &self,
+        ctx: &ActionContext<'_>,
+        arn: &str,
+    ) -> Result<ActionResponse, KmsError> {
         let state = self.host.state_after_change(ctx.deadline).await?;
         let entity = state.entity(&state.region_id(), arn);
         Ok(ctx.describe(
@@ -149,17 +156,17 @@ impl<E: Env> Identities<E> {
         &self,
         ctx: &ActionContext<'_>,
         write: Write,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let (request, mut entity) = (ctx.request, ctx.target()?);
-        let text = |name| request.text(name).to_owned();
-        let is_default = request.text("SetAsDefault") == "true";
+
+        let is_default = request.flag(p::SetAsDefault);
         let change = match write {
             Write::Create => unreachable!("a new entity has no target"),
             Write::CreateAccessKey => return self.create_user_access_key(ctx, entity).await,
             // Every Region may disable or delete an access key.
             Write::UpdateAccessKey | Write::DeleteAccessKey => {
                 let id = ctx.access_key(entity)?.id.clone();
-                let command = match request.get("Status") {
+                let command = match request.get(p::Status) {
                     Some("Expired") => {
                         let message =
                             "Access keys do not expire: set the status Active or Inactive.";
@@ -168,38 +175,43 @@ impl<E: Env> Identities<E> {
                     Some(status) => Command::SetAccessKeyActive { id, active: status == "Active" },
                     None => Command::DeleteAccessKey { id },
                 };
-                return self.host.change(ctx.deadline, command).await.map(|_| json!({}));
+                return self.host.change(ctx.deadline, command).await.map(|_| Done {}.into());
             }
             Write::Update => EntityChange::Update {
-                description: request.get("Description").map(str::to_owned),
-                session_seconds_max: request.number("MaxSessionDuration"),
+                description: request.get(p::Description).map(str::to_owned),
+                session_seconds_max: request.number(p::MaxSessionDuration),
             },
             Write::Delete => EntityChange::Delete,
             Write::Tag => EntityChange::Tag(ctx.tags.clone()),
             Write::Untag => {
-                EntityChange::Untag(request.list("TagKeys").map(str::to_owned).collect())
+                EntityChange::Untag(request.list(p::TagKeys).map(str::to_owned).collect())
             }
             Write::PutInline => {
-                let name = format!(
-                    "inline policy {} of {} {}",
-                    text("PolicyName"),
-                    entity.kind.name(),
-                    entity.name()
-                );
-                EntityChange::PutInline(text("PolicyName"), self.identity_policy(ctx, &name).await?)
+                let name = PolicyName::Inline {
+                    name: request.text(p::PolicyName),
+                    kind: entity.kind.name(),
+                    holder: entity.name(),
+                }
+                .to_string();
+                EntityChange::PutInline(
+                    request.text(p::PolicyName).to_owned(),
+                    self.identity_policy(ctx, &name).await?,
+                )
             }
-            Write::DeleteInline => EntityChange::DeleteInline(text("PolicyName")),
-            Write::Attach => EntityChange::Attach(text("PolicyArn")),
-            Write::Detach => EntityChange::Detach(text("PolicyArn")),
+            Write::DeleteInline => {
+                EntityChange::DeleteInline(request.text(p::PolicyName).to_owned())
+            }
+            Write::Attach => EntityChange::Attach(request.text(p::PolicyArn).to_owned()),
+            Write::Detach => EntityChange::Detach(request.text(p::PolicyArn).to_owned()),
             Write::SetBoundary => {
-                EntityChange::SetBoundary(request.get("PermissionsBoundary").map(str::to_owned))
+                EntityChange::SetBoundary(request.get(p::PermissionsBoundary).map(str::to_owned))
             }
             Write::SetTrust => {
-                EntityChange::SetTrust(self.trust_policy(ctx, entity, "PolicyDocument").await?)
+                EntityChange::SetTrust(self.trust_policy(ctx, entity, p::PolicyDocument).await?)
             }
             // The user's row has the membership.
             Write::AddUser | Write::RemoveUser => {
-                let (group, name) = (entity.arn.clone(), request.text("UserName"));
+                let (group, name) = (entity.arn.clone(), request.text(p::UserName));
                 let user = ctx.state.entity_named(EntityKind::User, ctx.account, name);
                 entity = user.ok_or_else(|| {
                     KmsError::not_found(format!("The user with name {name} cannot be found."))
@@ -211,18 +223,20 @@ impl<E: Env> Identities<E> {
                 }
             }
             Write::AddVersion => EntityChange::AddVersion {
-                document: self.identity_policy(ctx, &format!("policy {}", entity.name())).await?,
+                document: self
+                    .identity_policy(ctx, &PolicyName::Managed(entity.name()).to_string())
+                    .await?,
                 is_default,
             },
             Write::SetDefaultVersion => EntityChange::SetDefaultVersion(ctx.version_number()),
             Write::DeleteVersion => EntityChange::DeleteVersion(ctx.version_number()),
             Write::AddClientId => {
-                let id = client_id(request.text("ClientID"))?;
+                let id = client_id(request.text(p::ClientID))?;
                 EntityChange::Provider(ProviderChange::AddClientId(id))
             }
-            Write::RemoveClientId => {
-                EntityChange::Provider(ProviderChange::RemoveClientId(text("ClientID")))
-            }
+            Write::RemoveClientId => EntityChange::Provider(ProviderChange::RemoveClientId(
+                request.text(p::ClientID).to_owned(),
+            )),
             Write::SetThumbprints => {
                 EntityChange::Provider(ProviderChange::SetThumbprints(ctx.thumbprints()?))
             }
@@ -234,13 +248,13 @@ impl<E: Env> Identities<E> {
             Command::ChangeEntity { arn: entity.arn.clone(), id: entity.id.clone(), change };
         match self.host.change(ctx.deadline, command).await? {
             Reply::PolicyVersion(number, created) if write == Write::AddVersion => {
-                Ok(json!({"PolicyVersion": version(number, is_default, created)}))
+                Ok(OneVersion { policy_version: version(number, is_default, created) }.into())
             }
-            _ if write == Write::SetProviderKeys => Ok(ctx.updated_provider_keys()),
+            _ if write == Write::SetProviderKeys => Ok(ctx.updated_provider_keys().into()),
             _ if request.action.name() == "UpdateRoleDescription" => {
                 self.describe_changed(ctx, &entity.arn).await
             }
-            _ => Ok(json!({})),
+            _ => Ok(Done {}.into()),
         }
     }
 
@@ -248,7 +262,7 @@ impl<E: Env> Identities<E> {
         &self,
         ctx: &ActionContext<'_>,
         user: &Entity,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         ctx.check_changeable(user)?;
         let (id, secret, sealed) = self.generate_access_key(ctx.state, "AKIA").await?;
         let ends_with = break_glass_of(ctx.state, &ctx.requester.identity).filter(|_| {
@@ -278,12 +292,13 @@ pub(super) fn access_key_response(
     id: &str,
     secret: &str,
     created: keyward_model::Timestamp,
-) -> Json {
-    json!({"AccessKey": {
-        "UserName": user.name(),
-        "AccessKeyId": id,
-        "SecretAccessKey": secret,
-        "Status": "Active",
-        "CreateDate": date(created),
-    }})
+) -> ActionResponse {
+    let access_key = AccessKeyMetadata {
+        user_name: user.name().to_owned(),
+        access_key_id: id.to_owned(),
+        secret_access_key: Some(SecretText(secret.to_owned())),
+        status: "Active".to_owned(),
+        create_date: date(created),
+    };
+    NewAccessKey { access_key }.into()
 }

@@ -1,5 +1,6 @@
 //! The keepers of break-glass: who they are, and when enough of them have asked to open it.
 
+use keyward_api::actions::parameters as p;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
 use keyward_state::{Consent, Holders, Keepers, PrincipalRef, RegionVersion, State};
@@ -64,7 +65,7 @@ impl ActionContext<'_> {
         let state = &**self.state;
         state.version().require(RegionVersion::GUARDS, "break-glass with keepers")?;
         let mut principals = Vec::new();
-        for text in self.request.list("Keepers") {
+        for text in self.request.list(p::Keepers) {
             let arn = text.parse::<PrincipalArn>().ok();
             let known = arn.and_then(|arn| state.principal(&arn));
             let known = known.filter(|one| {
@@ -81,7 +82,7 @@ impl ActionContext<'_> {
                 principals.push(keeper);
             }
         }
-        let threshold = self.request.number("Threshold").and_then(|one| u8::try_from(one).ok());
+        let threshold = self.request.number(p::Threshold).and_then(|one| u8::try_from(one).ok());
         let threshold = threshold.ok_or_else(|| KmsError::missing("threshold"))?;
         if !(threshold.into()..=KEEPERS_MAX).contains(&principals.len()) {
             return Err(KmsError::validation(format!(

@@ -2,15 +2,19 @@
 
 use std::collections::BTreeSet;
 
+use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Handler, Write};
+use keyward_api::responses::{
+    CaCertificate, KeySummary, ListedProvider, NewProvider, ProviderDetails, ProviderKeys,
+    Providers,
+};
 use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_oidc::{Issuer, KeySet};
 use keyward_state::{Entity, KeySource, OidcProvider, ProviderChange, RegionVersion};
-use serde_json::{Value as Json, json};
 use x509_parser::pem::Pem;
 
 use super::context::{ActionContext, date};
-use super::iam_read::tag;
+use super::iam_read::{tag, tags_if_any};
 use crate::digest::sha256;
 
 /// The action that sets a provider's authorities or its key set.
@@ -30,16 +34,14 @@ pub(super) fn client_id(text: &str) -> Result<String, KmsError> {
 }
 
 /// Returns the subject and the SHA-256 hash of a PEM certificate.
-fn describe_certificate(pem: &str) -> Option<Json> {
+fn describe_certificate(pem: &str) -> Option<CaCertificate> {
     let der = Pem::iter_from_buffer(pem.as_bytes()).next()?.ok()?.contents;
     let (rest, certificate) = x509_parser::parse_x509_certificate(&der).ok()?;
     let expires = Timestamp(certificate.validity().not_after.timestamp().saturating_mul(1000));
-    rest.is_empty().then(|| {
-        json!({
-            "Subject": certificate.subject().to_string().escape_debug().to_string(),
-            "Sha256": hex::encode(sha256(&der)),
-            "ExpirationDate": date(expires),
-        })
+    rest.is_empty().then(|| CaCertificate {
+        subject: certificate.subject().to_string().escape_debug().to_string(),
+        sha256: hex::encode(sha256(&der)),
+        expiration_date: date(expires),
     })
 }
 
@@ -69,80 +71,78 @@ fn certificates(text: &str) -> Result<Vec<String>, String> {
 }
 
 /// Returns what identifies a provider's authorities and keys. Members that it lacks are null.
-fn key_summary(ca: Option<&str>, keys: Option<&str>) -> Json {
+fn key_summary(ca: Option<&str>, keys: Option<&str>) -> KeySummary {
     let authorities = ca.and_then(|ca| certificates(ca).ok());
     let keys = keys.and_then(|keys| KeySet::parse(keys.as_bytes()).ok());
-    json!({
-        "CaCertificateList": authorities.map(|all| {
-            all.iter().filter_map(|pem| describe_certificate(pem)).collect::<Json>()
-        }),
-        "KeyIdList": keys.as_ref().map(|keys| keys.key_ids().collect::<Json>()),
-    })
+    KeySummary {
+        ca_certificate_list: authorities
+            .map(|all| all.iter().filter_map(|pem| describe_certificate(pem)).collect()),
+        key_id_list: keys.as_ref().map(|keys| keys.key_ids().map(str::to_owned).collect()),
+    }
 }
 
 /// Returns the response of CreateOpenIDConnectProvider.
-pub(super) fn created_provider(entity: &Entity) -> Json {
+pub(super) fn created_provider(entity: &Entity) -> NewProvider {
     let provider = entity.provider.as_deref();
-    let mut shown = provider.map_or(json!({}), |provider| {
-        key_summary(provider.ca.as_deref(), provider.keys.as_deref())
-    });
-    shown["OpenIDConnectProviderArn"] = entity.arn.as_str().into();
-    if !entity.tags.is_empty() {
-        shown["Tags"] = entity.tags.iter().map(tag).collect();
+    let keys = provider.map(|it| key_summary(it.ca.as_deref(), it.keys.as_deref()));
+    NewProvider {
+        arn: entity.arn.clone(),
+        keys: keys.unwrap_or_default(),
+        tags: tags_if_any(entity),
     }
-    shown
 }
 
 impl ActionContext<'_> {
     /// Returns the response of GetOpenIDConnectProvider.
-    pub(super) fn shown_provider(&self, entity: &Entity) -> Json {
+    pub(super) fn shown_provider(&self, entity: &Entity) -> ProviderDetails {
         // AWS omits `https://`, and has no issuers with a port. Terraform takes the host of such a
         // URL for a scheme, and would replace the provider in each run, which ends its sessions.
         let agent = self.requester.client.and_then(|client| client.user_agent.as_deref());
         let needs_scheme = agent.is_some_and(|agent| agent.contains("terraform-provider-aws/"))
             && entity.name().split('/').next().is_some_and(|host| host.contains(':'));
         let provider = entity.provider.as_deref();
-        json!({
-            "Url": if needs_scheme { entity.issuer_url() } else { entity.name().to_owned() },
-            "ClientIDList": provider.map(|provider| Vec::from_iter(provider.client_ids.keys())),
-            "ThumbprintList": provider.map(|provider| &provider.thumbprints),
-            "CreateDate": date(entity.created),
-            "Tags": entity.tags.iter().map(tag).collect::<Json>(),
-        })
+        ProviderDetails {
+            url: if needs_scheme { entity.issuer_url() } else { entity.name().to_owned() },
+            client_ids: provider.iter().flat_map(|it| it.client_ids.keys()).cloned().collect(),
+            thumbprint_list: provider.map(|it| it.thumbprints.clone()).unwrap_or_default(),
+            create_date: date(entity.created),
+            tags: entity.tags.iter().map(tag).collect(),
+        }
     }
 
     /// Returns the response of ListOpenIDConnectProviders, which has no pages.
-    pub(super) fn list_providers(&self) -> Json {
+    pub(super) fn list_providers(&self) -> Providers {
         let all = self.state.entities_below(EntityKind::OidcProvider.arn(self.account, "/"));
         let arns = BTreeSet::from_iter(all.map(|entity| &entity.arn));
-        let list: Json = arns.into_iter().map(|arn| json!({"Arn": arn})).collect();
-        json!({"OpenIDConnectProviderList": list})
+        Providers {
+            list: arns.into_iter().map(|arn| ListedProvider { arn: arn.clone() }).collect(),
+        }
     }
 
     /// Returns the response of GetOpenIDConnectProviderKeys.
-    pub(super) fn provider_keys(&self, entity: &Entity) -> Json {
+    pub(super) fn provider_keys(&self, entity: &Entity) -> ProviderKeys {
         let provider = entity.provider.as_deref();
         let ca = provider.and_then(|provider| provider.ca.as_deref());
         let keys = provider.and_then(|provider| provider.keys.as_deref());
         let home = self.state.peer_regions().find(|peer| peer.region_id == entity.home);
         let fetched = KeySource::of(entity).and_then(|of| self.state.issuer_keys(&of));
-        let mut shown = key_summary(ca, keys.or_else(|| fetched?.keys.as_deref()));
-        shown["CaCertificates"] = ca.into();
-        shown["KeySet"] = keys.into();
-        shown["HomeRegion"] =
-            home.map_or(self.requester.region.as_str(), |home| home.region.as_str()).into();
-        shown
+        ProviderKeys {
+            keys: key_summary(ca, keys.or_else(|| fetched?.keys.as_deref())),
+            ca_certificates: ca.map(str::to_owned),
+            key_set: keys.map(str::to_owned),
+            home_region: home.map_or(self.requester.region, |home| &home.region).to_string(),
+        }
     }
 
     /// Returns the response of UpdateOpenIDConnectProviderKeys, which the audit record keeps.
-    pub(super) fn updated_provider_keys(&self) -> Json {
-        key_summary(self.request.get("CaCertificates"), self.request.get("KeySet"))
+    pub(super) fn updated_provider_keys(&self) -> KeySummary {
+        key_summary(self.request.get(p::CaCertificates), self.request.get(p::KeySet))
     }
 
     /// Returns whether the request chooses the keys that sign a provider's tokens, or the
     /// authorities that vouch for them.
     pub(crate) fn sets_provider_keys(&self) -> bool {
-        ["CaCertificates", "KeySet"].into_iter().any(|name| self.request.get(name).is_some())
+        self.request.get(p::CaCertificates).or(self.request.get(p::KeySet)).is_some()
     }
 
     /// Returns whether the request can make a provider accept further tokens.
@@ -159,7 +159,7 @@ impl ActionContext<'_> {
     /// Returns the provider that the request creates.
     pub(super) fn new_provider(&self) -> Result<Entity, KmsError> {
         self.state.version().require(RegionVersion::WEB_IDENTITY, "an OpenID Connect provider")?;
-        let issuer = Issuer::parse(self.request.text("Url")).map_err(|error| {
+        let issuer = Issuer::parse(self.request.text(p::Url)).map_err(|error| {
             KmsError::validation(format!("Invalid Open ID Connect Provider URL: {error}"))
         })?;
         if issuer.name().contains("/.well-known/") {
@@ -170,7 +170,7 @@ impl ActionContext<'_> {
         }
         let (ca, keys) = self.key_sources()?;
         let client_ids =
-            self.request.list("ClientIDList").map(|id| Ok((client_id(id)?, Timestamp(0))));
+            self.request.list(p::ClientIDList).map(|id| Ok((client_id(id)?, Timestamp(0))));
         let provider = OidcProvider {
             client_ids: client_ids.collect::<Result<_, KmsError>>()?,
             thumbprints: self.thumbprints()?,
@@ -187,7 +187,7 @@ impl ActionContext<'_> {
     }
 
     pub(super) fn thumbprints(&self) -> Result<Vec<String>, KmsError> {
-        let all: Vec<_> = self.request.list("ThumbprintList").map(str::to_owned).collect();
+        let all: Vec<_> = self.request.list(p::ThumbprintList).map(str::to_owned).collect();
         if all.len() > OidcProvider::THUMBPRINTS_MAX {
             return Err(invalid_input(format!(
                 "Thumbprint list must contain at most {} entries.",
@@ -205,7 +205,7 @@ impl ActionContext<'_> {
 
     /// Returns the authorities and the key set of the request, as they are stored.
     fn key_sources(&self) -> Result<(Option<String>, Option<String>), KmsError> {
-        match (self.request.get("CaCertificates"), self.request.get("KeySet")) {
+        match (self.request.get(p::CaCertificates), self.request.get(p::KeySet)) {
             (None, None) => Ok((None, None)),
             (Some(text), None) => match certificates(text) {
                 Ok(all) => Ok((Some(all.concat()), None)),

@@ -3,7 +3,8 @@
 use std::collections::BTreeMap;
 
 use keyward_api::ActionRequest;
-use keyward_api::actions::{ACTIONS, Action, Handler, Read, Write};
+use keyward_api::actions::parameters as p;
+use keyward_api::actions::{ACTIONS, Action, Callers, Handler, Read, Write};
 use keyward_model::{EntityKind, KmsError};
 use keyward_state::{BUILT_IN_PREFIX, Entity, SessionKind};
 
@@ -29,23 +30,6 @@ pub(crate) enum Rule {
     Policies,
 }
 
-/// Returns what decides an action apart from its caller. Some actions have no permission of their
-/// own. They show only what other permissions show, so a Deny of those holds for them too.
-const fn permissions_of(handler: Handler) -> Rule {
-    match handler {
-        Handler::CheckPermissions => Rule::Allowed,
-        Handler::SearchKeys => {
-            Rule::AnyOf(&["kms:ListKeys", "kms:ListAliases", "keyward:GetUsage"])
-        }
-        Handler::SearchIdentities => Rule::AnyOf(&["iam:ListUsers", "iam:ListRoles"]),
-        Handler::ListKeyAccess => Rule::AnyOf(&["keyward:WhoCan", "keyward:GetUsage"]),
-        Handler::VerifyTrail => Rule::AnyOf(&["keyward:LookupEvents", "keyward:ReviewAccess"]),
-        // A policy of the caller's choice can probe principals, as a simulation can.
-        Handler::PreviewKeyPolicy => Rule::AllOf(&["keyward:WhoCan", "keyward:SimulateRequest"]),
-        _ => Rule::Policies,
-    }
-}
-
 pub(crate) fn action_with(permission: &str) -> Option<&'static Action> {
     ACTIONS.iter().find(|action| action.permission == permission)
 }
@@ -53,10 +37,10 @@ pub(crate) fn action_with(permission: &str) -> Option<&'static Action> {
 /// Fails for an action whose name has no effect in a policy.
 pub(crate) fn require_own_permission(permission: &str) -> Result<(), KmsError> {
     let Some(action) = action_with(permission) else { return Ok(()) };
-    let instead = match permissions_of(action.handler) {
-        Rule::Allowed => "every principal may ask about itself".to_owned(),
-        Rule::AnyOf(others) => format!("ask about {}", others.join(" or ")),
-        Rule::AllOf(others) => format!("ask about {}", others.join(" and ")),
+    let instead = match action.guards.callers {
+        Callers::Themselves => "every principal may ask about itself".to_owned(),
+        Callers::AnyOf(others) => format!("ask about {}", others.join(" or ")),
+        Callers::AllOf(others) => format!("ask about {}", others.join(" and ")),
         _ => return Ok(()),
     };
     Err(KmsError::validation(format!("{permission} has no permission of its own: {instead}")))
@@ -65,81 +49,80 @@ pub(crate) fn require_own_permission(permission: &str) -> Result<(), KmsError> {
 impl ActionContext<'_> {
     /// Returns what decides about the call. The first arm that matches applies.
     pub(crate) fn rule(&self) -> Rule {
-        use Handler as H;
+        use {Callers as C, Handler as H};
         let (identity, request) = (&self.requester.identity, self.request);
         let require = |holds, reason| if holds { Rule::Allowed } else { Rule::Denied(reason) };
         let kind = identity.entity.map(|entity| entity.kind);
-        match (request.action.handler, identity.session_kind()) {
-            (H::GetCallerIdentity, _) => Rule::Allowed,
-            (H::AssumeRoleWithWebIdentity, _) => {
+        let Action { handler, guards, .. } = *request.action;
+        match (guards.callers, identity.session_kind()) {
+            (C::Everybody, _) => Rule::Allowed,
+            (C::TokenHolders, _) => {
                 Rule::Denied("it needs no credentials: call it on this Region's AWS port")
             }
             (_, Some(SessionKind::Forwarded { .. } | SessionKind::Service { .. })) => {
                 Rule::Denied("a service's session can only call KMS")
             }
-            (H::CreateForwardAccessSession | H::CreateServiceSession | H::AuthorizeRequest, _) => {
+            (C::Services, _) => {
                 require(kind == Some(EntityKind::Service), "the caller is not a service")
             }
-            (H::GetSessionToken, session) => require(
+            (C::LongTermUsers, session) => require(
                 kind == Some(EntityKind::User) && session.is_none(),
                 "it needs a user's long-term credentials",
             ),
-            (H::AssumeRole, _) if identity.is_operator() => {
+            (C::TrustedByRole, _) if identity.is_operator() => {
                 Rule::Denied("operators cannot assume roles")
             }
             // The role's session would outlast break-glass and its alarm.
-            (H::AssumeRole, Some(SessionKind::BreakGlass)) => {
+            (C::TrustedByRole, Some(SessionKind::BreakGlass)) => {
                 Rule::Denied("break-glass cannot assume roles")
             }
-            (H::AssumeRole, _) => Rule::Role,
-            (H::OpenBreakGlass, _) => {
-                self.why_not_open_break_glass().map_or(Rule::Allowed, Rule::Denied)
-            }
-            (H::ApproveRequest | H::DenyRequest, _) => Rule::Approver,
-            (H::ReviewRequest, _) => require(
+            (C::TrustedByRole, _) => Rule::Role,
+            (C::Openers, _) => self.why_not_open_break_glass().map_or(Rule::Allowed, Rule::Denied),
+            (C::Approvers, _) => Rule::Approver,
+            (C::Reviewers, _) => require(
                 self.approval().is_ok_and(|one| one.used_by.is_none() && self.reviews(one)),
                 "it may decide no open request of another principal with this id",
             ),
-            (H::JustifyRequest, _) => require(
+            (C::Requester, _) => require(
                 self.approval().is_ok_and(|one| {
                     one.requester == identity.reference() && one.source == identity.source().arn
                 }),
                 "it has no open request with this id",
             ),
             _ if identity.is_operator() => Rule::Allowed,
-            (H::CloseBreakGlass, _) => require(
+            (C::Closers, _) => require(
                 self.has_opened_break_glass() || self.is_keeper(),
                 "it has not opened break-glass, and is neither a keeper nor an operator",
             ),
-            (H::SetApprovalRule | H::SealBreakGlass | H::ListBreakGlass, _)
-            | (H::SetServiceScope | H::ListServiceScopes, _) => {
-                Rule::Denied("the caller is not an operator")
-            }
+            (C::Operators, _) => Rule::Denied("the caller is not an operator"),
             _ if self.account != self.requester.account() => {
                 Rule::Denied("only operators can choose the account")
             }
-            // The list has only the caller's own requests, and those that it may decide.
-            (H::ListApprovals, _) => Rule::Allowed,
-            (H::LintPolicies | H::PreviewKeyPolicy, _) if self.is_about_reviewed_policy() => {
-                Rule::Allowed
-            }
-            // The handlers leave out each member that the caller may not see.
-            (H::SearchKeys, _) if request.get("KeyId").is_some() => Rule::Allowed,
-            (H::SearchIdentities, _) if request.get("Principal").is_some() => Rule::Allowed,
-            (handler @ (H::SearchKeys | H::CheckPermissions), _) => permissions_of(handler),
-            (_, Some(SessionKind::User)) => {
-                Rule::Denied("a session of GetSessionToken cannot call IAM")
-            }
-            (H::Read(_, Read::Get | Read::Version | Read::Versions), _)
-                if self.resource().starts_with(BUILT_IN_PREFIX) =>
+            (C::Concerned | C::Themselves, _) => Rule::Allowed,
+            _ if matches!(handler, H::LintPolicies | H::PreviewKeyPolicy)
+                && self.is_about_reviewed_policy() =>
             {
                 Rule::Allowed
             }
-            // A malicious Region could give its own principals any policy.
-            (H::Write(..), _) if !identity.is_local(self.state) => {
+            // The handlers leave out each member that the caller may not see.
+            _ if handler == H::SearchKeys && request.get(p::KeyId).is_some() => Rule::Allowed,
+            _ if handler == H::SearchIdentities && request.get(p::Principal).is_some() => {
+                Rule::Allowed
+            }
+            (_, Some(SessionKind::User)) if handler != H::SearchKeys => {
+                Rule::Denied("a session of GetSessionToken cannot call IAM")
+            }
+            _ if matches!(handler, H::Read(_, Read::Get | Read::Version | Read::Versions))
+                && self.resource().starts_with(BUILT_IN_PREFIX) =>
+            {
+                Rule::Allowed
+            }
+            _ if !guards.crosses_links && !identity.is_local(self.state) => {
                 Rule::Denied("it belongs to another Region: call IAM at that Region's endpoint")
             }
-            (handler, _) => permissions_of(handler),
+            (C::AnyOf(others), _) => Rule::AnyOf(others),
+            (C::AllOf(others), _) => Rule::AllOf(others),
+            (C::Policies, _) => Rule::Policies,
         }
     }
 

@@ -1,11 +1,13 @@
 //! The responses to retries of actions whose change was made.
 
-use keyward_api::actions::{Action, Handler, Write};
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::actions::{Handler, Write};
+use keyward_api::responses::{Done, OneVersion, Opening};
 use keyward_env::Env;
 use keyward_hsm::{CallerSecret, Purpose};
 use keyward_model::KmsError;
 use keyward_state::{Receipt, Reply, SealedToken, State, Subject};
-use serde_json::{Value as Json, json};
 use zeroize::Zeroizing;
 
 use super::Identities;
@@ -17,19 +19,6 @@ use crate::access::authenticate::authenticate;
 use crate::access::call::Caller;
 use crate::errors::{hsm_error, internal_error};
 use crate::host::invocation;
-
-/// Returns whether the response to an action has new credentials.
-pub(crate) fn returns_secret(action: &Action) -> bool {
-    matches!(
-        action.handler,
-        Handler::Write(_, Write::CreateAccessKey)
-            | Handler::AssumeRole
-            | Handler::GetSessionToken
-            | Handler::CreateForwardAccessSession
-            | Handler::CreateServiceSession
-            | Handler::OpenBreakGlass
-    )
-}
 
 impl<E: Env> Identities<E> {
     /// Seals the token of a new session for a retry, if the call can have one.
@@ -51,7 +40,7 @@ impl<E: Env> Identities<E> {
         &self,
         ctx: &ActionContext<'_>,
         receipt: &Receipt,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let (request, action) = (ctx.request, ctx.request.action);
         match (action.handler, &receipt.subject, &receipt.reply) {
             (_, Subject::Credentials(id), _) => self.repeat_credentials(ctx, id, receipt).await,
@@ -59,14 +48,18 @@ impl<E: Env> Identities<E> {
                 Ok(ctx.describe(entity))
             }
             (Handler::Write(_, Write::AddVersion), _, Reply::PolicyVersion(number, created)) => {
-                let is_default = request.text("SetAsDefault") == "true";
-                Ok(json!({"PolicyVersion": version(*number, is_default, *created)}))
+                let is_default = request.flag(p::SetAsDefault);
+                Ok(OneVersion { policy_version: version(*number, is_default, *created) }.into())
             }
-            (Handler::Write(_, Write::SetProviderKeys), ..) => Ok(ctx.updated_provider_keys()),
+            (Handler::Write(_, Write::SetProviderKeys), ..) => {
+                Ok(ctx.updated_provider_keys().into())
+            }
             (Handler::CloseBreakGlass, Subject::ClosedBreakGlass(session), _) => {
-                Ok(ctx.closed_break_glass(ctx.state, &session.id))
+                Ok(ctx.closed_break_glass(ctx.state, &session.id).into())
             }
-            _ => Ok(json!({})),
+            // The retry of a consent.
+            (Handler::OpenBreakGlass, ..) => Ok(Opening::default().into()),
+            _ => Ok(Done {}.into()),
         }
     }
 
@@ -76,7 +69,7 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'_>,
         id: &str,
         receipt: &Receipt,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let state = &**ctx.state;
         // Another Region can reuse the id of a deleted access key.
         let key = state.access_key(id).filter(|key| {
@@ -93,7 +86,11 @@ impl<E: Env> Identities<E> {
         match key.session.as_ref().zip(receipt.attempt.session_token.as_ref()) {
             Some((session, token)) => {
                 let token = self.open_text(state, token, CallerSecret::SessionToken).await?;
-                Ok(session_response(id, &secret, &token, session))
+                let issued = session_response(id, &secret, &token, session);
+                Ok(match ctx.request.action.handler {
+                    Handler::OpenBreakGlass => super::break_glass::opened(issued).into(),
+                    _ => issued.into(),
+                })
             }
             None => Ok(access_key_response(ctx.target()?, id, &secret, key.created)),
         }

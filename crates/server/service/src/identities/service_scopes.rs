@@ -1,10 +1,12 @@
 //! The actions that set and list the limits of services' sessions.
 
+use keyward_api::ActionResponse;
 use keyward_api::Operation;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{Done, ScopeOfService, ServiceScopes};
 use keyward_env::Env;
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
 use keyward_state::{Command, Entity, EntityChange, RegionVersion, ServiceScope};
-use serde_json::{Value as Json, json};
 
 use super::Identities;
 use super::context::ActionContext;
@@ -39,17 +41,17 @@ impl ActionContext<'_> {
     pub(crate) fn service_scope_command(&self) -> Result<Command, KmsError> {
         self.state.version().require(RegionVersion::GUARDS, "restricting a service")?;
         let scope = ServiceScope {
-            operations: self.request.list("Operations").map(str::to_owned).collect(),
-            context_name: self.request.get("ContextName").map(str::to_owned),
+            operations: self.request.list(p::Operations).map(str::to_owned).collect(),
+            context_name: self.request.get(p::ContextName).map(str::to_owned),
         };
         for name in &scope.operations {
             check_operation(name, scope.context_name.is_some())?;
         }
-        let is_restricted = self.request.text("Unrestricted") != "true";
+        let is_restricted = !self.request.flag(p::Unrestricted);
         if !is_restricted && scope != ServiceScope::default() {
             return Err(KmsError::validation("Unrestricted excludes Operations and ContextName"));
         }
-        let arn = self.request.text("Principal");
+        let arn = self.request.text(p::Principal);
         let service = self.state.entity(&self.state.region_id(), arn);
         let service = service.filter(|_| arn.starts_with(SERVICE_ARN_PREFIX)).ok_or_else(|| {
             KmsError::not_found(format!(
@@ -60,28 +62,29 @@ impl ActionContext<'_> {
         Ok(Command::ChangeEntity { arn: service.arn.clone(), id: service.id.clone(), change })
     }
 
-    pub(crate) fn list_service_scopes(&self) -> Result<Json, KmsError> {
+    pub(crate) fn list_service_scopes(&self) -> Result<ActionResponse, KmsError> {
         let home = |service: &Entity| {
             let mut peers = self.state.peer_regions();
             peers.find(|peer| peer.region_id == service.home).map(|peer| peer.region.as_str())
         };
         let services = self.state.entities_below(SERVICE_ARN_PREFIX.to_owned());
         let sorted = |one: &Entity| format!("{} {}", one.arn, home(one).unwrap_or_default());
-        self.page("Services", services.map(|one| (sorted(one), one)), |service| {
+        let page = self.page(services.map(|one| (sorted(one), one)), |service| {
             let scope = service.service_scope.as_ref();
             let operations = scope.map(|scope| {
                 let allowed = Operation::ALL.iter().filter(|one| allows(scope, **one));
                 allowed.map(|one| one.name()).collect::<std::collections::BTreeSet<_>>()
             });
-            json!({
-                "Arn": service.arn,
-                "HomeRegion": home(service),
-                "Unrestricted": scope.is_none(),
-                "Operations": operations,
-                "HasDefaultOperations": scope.is_some_and(|scope| scope.operations.is_empty()),
-                "ContextName": scope.and_then(|scope| scope.context_name.as_ref()),
-            })
-        })
+            ScopeOfService {
+                arn: service.arn.clone(),
+                home_region: home(service).map(str::to_owned),
+                unrestricted: scope.is_none(),
+                operations: operations.map(|all| all.into_iter().map(str::to_owned).collect()),
+                has_default_operations: scope.is_some_and(|scope| scope.operations.is_empty()),
+                context_name: scope.and_then(|scope| scope.context_name.clone()),
+            }
+        })?;
+        Ok(ServiceScopes::of(page).into())
     }
 }
 
@@ -89,7 +92,7 @@ impl<E: Env> Identities<E> {
     pub(crate) async fn set_service_scope(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
-        self.host.change(ctx.deadline, ctx.service_scope_command()?).await.map(|_| json!({}))
+    ) -> Result<ActionResponse, KmsError> {
+        self.host.change(ctx.deadline, ctx.service_scope_command()?).await.map(|_| Done {}.into())
     }
 }

@@ -4,11 +4,13 @@
 use std::sync::Arc;
 
 use keyward_api::ActionRequest;
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{Authorization, DeniedResource, IssuedSession};
 use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_policy::{ConditionKey, PrincipalName};
 use keyward_state::{BoundPolicy, Command, Document, Session, SessionKind};
-use serde_json::{Value as Json, json};
 use time::PlainDateTime;
 use time::macros::format_description;
 
@@ -77,11 +79,11 @@ fn current_scope<'a>(
     now: Timestamp,
 ) -> Result<&'a str, Rejection> {
     let invalid = |message| Rejection::of_signature("InvalidSignature", message);
-    let (scope, signed, hash) = parse_string_to_sign(request.text("StringToSign"), service)
+    let (scope, signed, hash) = parse_string_to_sign(request.text(p::StringToSign), service)
         .ok_or_else(|| {
             invalid(format!("StringToSign must be well formed, and scoped to '{service}'."))
         })?;
-    let seconds = match request.get("CanonicalRequest") {
+    let seconds = match request.get(p::CanonicalRequest) {
         None => CLOCK_SKEW_SECONDS_MAX,
         Some(text) => presigned_seconds(text, hash).ok_or_else(|| {
             invalid("CanonicalRequest must match StringToSign, and have an X-Amz-Expires of at most 7 days.".to_owned())
@@ -115,7 +117,7 @@ impl ActionContext<'_> {
     /// Returns the condition keys that the service states for the signer's request.
     fn stated_context(&self) -> Result<Assumptions<'_>, KmsError> {
         let pairs =
-            self.request.pairs("Context").map(|(name, value)| match ConditionKey::parse(name) {
+            self.request.pairs(p::Context).map(|(name, value)| match ConditionKey::parse(name) {
                 Some(key @ (ConditionKey::SourceIp | ConditionKey::SecureTransport)) => {
                     Ok((key, value))
                 }
@@ -145,7 +147,7 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'a>,
     ) -> Result<Result<(Arc<Caller>, Identity<'a>), Rejection>, KmsError> {
         let request = ctx.request;
-        let (id, token) = (request.text("AccessKeyId"), request.get("SessionToken"));
+        let (id, token) = (request.text(p::AccessKeyId), request.get(p::SessionToken));
         if let Some(caller) = self.caller_of_any_key(id).await? {
             return Ok(match authenticate(ctx.state, &caller, self.host.now()) {
                 Ok(signer) => Ok((caller, signer)),
@@ -174,8 +176,8 @@ impl<E: Env> Identities<E> {
                 )
             })?;
             let matches =
-                hex::FromHex::from_hex(request.text("Signature")).is_ok_and(|signature| {
-                    signing_key.verify(request.text("StringToSign").as_bytes(), &signature)
+                hex::FromHex::from_hex(request.text(p::Signature)).is_ok_and(|signature| {
+                    signing_key.verify(request.text(p::StringToSign).as_bytes(), &signature)
                 });
             if !matches {
                 let message = "Signature does not match StringToSign.".to_owned();
@@ -205,13 +207,13 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'_>,
         notes: &ActionNotes,
         trace: &Trace,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<ActionResponse, KmsError> {
         let request = ctx.request;
-        let is_complete = match request.get("ActionName") {
-            Some(action) => {
-                ctx.check_own_prefix(action).map(|()| request.list("Resources").next().is_some())?
-            }
-            None => request.list("Resources").next().is_none(),
+        let is_complete = match request.get(p::ActionName) {
+            Some(action) => ctx
+                .check_own_prefix(action)
+                .map(|()| request.list(p::Resources).next().is_some())?,
+            None => request.list(p::Resources).next().is_none(),
         };
         if !is_complete {
             return Err(KmsError::validation("Send both ActionName and Resources, or neither."));
@@ -219,39 +221,51 @@ impl<E: Env> Identities<E> {
         let (caller, identity) = match self.signer(ctx).await? {
             Ok(signer) => signer,
             Err(Rejection(status, error)) => {
-                let response = json!({"Status": status, "Message": error.message});
+                let response = Authorization {
+                    status: status.to_owned(),
+                    message: Some(error.message.to_string()),
+                    ..Authorization::default()
+                };
                 *notes.signed_request.lock() = (None, Some(error));
-                return Ok(response);
+                return Ok(response.into());
             }
         };
-        let recorded_bytes: usize =
-            request.list("Resources").chain(request.list("Context")).map(str::len).sum();
+        let recorded_bytes: usize = request
+            .list(p::Resources)
+            .chain(request.pairs(p::Context).flat_map(<[_; 2]>::from))
+            .map(str::len)
+            .sum();
         let (payer, tokens) = (identity.source().arn, 1 + recorded_bytes as u64 / 256);
         self.action_limits.service_requests.take(&payer, tokens, self.host.boot_now())?;
         identity.check_audit_budget(&self.host.audit, &caller, self.host.boot_now())?;
         let signer = Requester { identity, client: None, ..ctx.requester };
-        let policy = request.get("ResourcePolicy").unwrap_or(NO_POLICY);
+        let policy = request.get(p::ResourcePolicy).unwrap_or(NO_POLICY);
         let document = self.resource_policy(caller.payer, policy).await?;
         let inputs = (ctx.bind_to(&identity, document), ctx.stated_context()?);
         let (mut denials, mut last_denial) = (Vec::new(), None);
         let decided = self.decide_resources(signer, request, inputs, &notes.decisions);
         for (resource, error) in decided.await? {
             let error = trace.add_id_to_denial(error);
-            denials.push(json!({"Resource": resource, "Message": error.message}));
+            denials.push(DeniedResource { resource, message: error.message.to_string() });
             last_denial = Some(error);
         }
         *notes.signed_request.lock() = (Some(caller), last_denial);
         let account = signer.account().to_string();
-        Ok(
-            json!({"Status": "Valid", "Arn": identity.arn(), "Account": account, "Denials": denials}),
-        )
+        Ok(Authorization {
+            status: "Valid".to_owned(),
+            message: None,
+            arn: Some(identity.arn().to_owned()),
+            account: Some(account),
+            denials: Some(denials),
+        }
+        .into())
     }
 
     /// Gives a service the permissions of a principal that has signed a request to it.
     pub(crate) async fn create_forward_access_session(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<IssuedSession, KmsError> {
         let (caller, signer) = self.signer(ctx).await?.map_err(|Rejection(_, error)| error)?;
         self.action_limits.calls.take(&signer.source().arn, 1, self.host.boot_now())?;
         let name = ctx.service();
@@ -292,8 +306,8 @@ impl<E: Env> Identities<E> {
     pub(crate) async fn create_service_session(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
-        let (arn, account) = (ctx.request.get("SourceArn"), ctx.request.text("SourceAccount"));
+    ) -> Result<IssuedSession, KmsError> {
+        let (arn, account) = (ctx.request.get(p::SourceArn), ctx.request.text(p::SourceAccount));
         if arn.and_then(account_in).is_some_and(|owner| owner.to_string() != account) {
             return Err(KmsError::validation(
                 "SourceArn belongs to another account than SourceAccount.",

@@ -5,6 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::actions::Handler;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{
+    AssumedRoleUser, CallerIdentity, IssuedSession, SecretText, SessionCredentials,
+};
 use keyward_api::{ActionRequest, packed_policy_too_large};
 use keyward_env::Env;
 use keyward_model::limits::SESSION_POLICY_CHARS_MAX;
@@ -12,7 +16,6 @@ use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, eq_ignore_case};
 use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
 use keyward_state::{Holders, RegionVersion, State};
-use serde_json::{Value as Json, json};
 
 use super::Identities;
 use super::access_keys::new_session_token;
@@ -28,9 +31,13 @@ const SESSION_POLICIES_MAX: usize = 10;
 const CHAIN_MAX: usize = 16;
 
 impl<'a> ActionContext<'a> {
-    pub(crate) fn caller_identity(&self) -> Json {
+    pub(crate) fn caller_identity(&self) -> CallerIdentity {
         let (identity, account) = (&self.requester.identity, self.requester.account().to_string());
-        json!({"Arn": identity.arn(), "UserId": identity.user_id(), "Account": account})
+        CallerIdentity {
+            arn: identity.arn().to_owned(),
+            user_id: identity.user_id().to_owned(),
+            account,
+        }
     }
 
     /// Returns the transitive tags that a new role session inherits from the caller's.
@@ -116,7 +123,7 @@ pub(super) fn role_session_seconds(
     request: &ActionRequest,
     role: &Entity,
 ) -> Result<u32, KmsError> {
-    match request.number("DurationSeconds").unwrap_or(HOUR_SECONDS) {
+    match request.number(p::DurationSeconds).unwrap_or(HOUR_SECONDS) {
         seconds if seconds > role.session_seconds_max => {
             Err(too_long("MaxSessionDuration set for this role"))
         }
@@ -135,7 +142,7 @@ pub(super) fn add_session_policies(
     role: &Entity,
     session: &mut Session,
 ) -> Result<(), KmsError> {
-    session.policy_arns = request.list("PolicyArns").map(str::to_owned).collect();
+    session.policy_arns = request.list(p::PolicyArns).map(str::to_owned).collect();
     let chars = session.policy.as_ref().map_or(0, Document::chars);
     if chars > SESSION_POLICY_CHARS_MAX {
         return Err(packed_policy_too_large(chars, SESSION_POLICY_CHARS_MAX));
@@ -160,20 +167,29 @@ pub(super) fn add_session_policies(
 }
 
 /// Returns the response with the credentials of a session.
-pub(super) fn session_response(id: &str, secret: &str, token: &str, session: &Session) -> Json {
-    let mut response = json!({"Credentials": {
-        "AccessKeyId": id,
-        "SecretAccessKey": secret,
-        "SessionToken": token,
-        "Expiration": date(session.expires),
-    }});
+pub(super) fn session_response(
+    id: &str,
+    secret: &str,
+    token: &str,
+    session: &Session,
+) -> IssuedSession {
+    let credentials = SessionCredentials {
+        access_key_id: id.to_owned(),
+        secret_access_key: SecretText(secret.to_owned()),
+        session_token: SecretText(token.to_owned()),
+        expiration: date(session.expires),
+    };
+    let mut response = IssuedSession { credentials, ..IssuedSession::default() };
     let arn = session.arn.as_deref().unwrap_or(session.principal.arn.as_str());
     match session.kind {
         SessionKind::User => {}
         SessionKind::Role | SessionKind::WebIdentity(()) => {
-            response["AssumedRoleUser"] = json!({"Arn": arn, "AssumedRoleId": session.user_id})
+            response.assumed_role_user = Some(AssumedRoleUser {
+                arn: arn.to_owned(),
+                assumed_role_id: session.user_id.clone(),
+            });
         }
-        _ => response["Arn"] = arn.into(),
+        _ => response.arn = Some(arn.to_owned()),
     }
     response
 }
@@ -186,7 +202,7 @@ impl<E: Env> Identities<E> {
         ctx: &ActionContext<'_>,
         mut session: Session,
         command: impl FnOnce(NewSession) -> Command,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<IssuedSession, KmsError> {
         session.ancestors.extend(ancestors(ctx.state, &ctx.requester.identity, ctx.caller));
         if ctx.state.version() < RegionVersion::GUARDS {
             session.ancestors.clear();
@@ -216,7 +232,7 @@ impl<E: Env> Identities<E> {
         (obtained_by, replicated): (Holders, bool),
         deadline: Duration,
         command: impl FnOnce(NewSession) -> Command,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<IssuedSession, KmsError> {
         let (id, secret, sealed) = self.generate_access_key(state, "ASIA").await?;
         let token = new_session_token(&*self.host.entropy);
         self.keep_for_retry(state, &token).await?;
@@ -240,17 +256,20 @@ impl<E: Env> Identities<E> {
         Ok(session_response(&id, &secret, &token, &session))
     }
 
-    pub(crate) async fn assume_role(&self, ctx: &ActionContext<'_>) -> Result<Json, KmsError> {
+    pub(crate) async fn assume_role(
+        &self,
+        ctx: &ActionContext<'_>,
+    ) -> Result<IssuedSession, KmsError> {
         let (request, role) = (ctx.request, ctx.target()?);
         let is_chained = ctx.requester.identity.principal.arn.kind() == EntityKind::Role;
-        if is_chained && request.number("DurationSeconds") > Some(HOUR_SECONDS) {
+        if is_chained && request.number(p::DurationSeconds) > Some(HOUR_SECONDS) {
             return Err(too_long("1 hour session limit for roles assumed by role chaining"));
         }
         let (name, seconds) =
-            (request.text("RoleSessionName"), role_session_seconds(request, role)?);
+            (request.text(p::RoleSessionName), role_session_seconds(request, role)?);
         let mut session = ctx.role_session(SessionKind::Role, role, name, seconds)?;
-        if request.get("Policy").is_some() {
-            let policy = self.policy_in(ctx, "Policy", PolicyKind::Identity, "session policy");
+        if request.get(p::Policy).is_some() {
+            let policy = self.policy_in(ctx, p::Policy, PolicyKind::Identity, "session policy");
             session.policy = Some(policy.await?);
         }
         add_session_policies(ctx.state, request, role, &mut session)?;
@@ -263,7 +282,7 @@ impl<E: Env> Identities<E> {
         }
         session.tags = ctx.tags.clone();
         for name in
-            request.list("TransitiveTagKeys").chain(ctx.inherited_tags().map(|(key, _)| key))
+            request.list(p::TransitiveTagKeys).chain(ctx.inherited_tags().map(|(key, _)| key))
         {
             let unknown = || {
                 let message =
@@ -280,8 +299,8 @@ impl<E: Env> Identities<E> {
     pub(crate) async fn get_session_token(
         &self,
         ctx: &ActionContext<'_>,
-    ) -> Result<Json, KmsError> {
-        let seconds = ctx.request.number("DurationSeconds").unwrap_or(12 * HOUR_SECONDS);
+    ) -> Result<IssuedSession, KmsError> {
+        let seconds = ctx.request.number(p::DurationSeconds).unwrap_or(12 * HOUR_SECONDS);
         self.issue_session(
             ctx,
             ctx.session(SessionKind::User, &ctx.requester.identity, seconds),

@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::IssuedSession;
 use keyward_api::{ActionRequest, packed_session_too_large};
 use keyward_audit::ClientDetails;
 use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, ROLE_AUTHORIZED_BY_IDP};
 use keyward_state::{Command, Entity, Holders, Session, SessionKind};
-use serde_json::Value as Json;
 
 use super::Identities;
 use super::approvals::is_named;
@@ -40,7 +41,7 @@ fn not_authorized() -> KmsError {
 }
 
 fn session_name(request: &ActionRequest) -> &str {
-    request.get("RoleSessionName").unwrap_or(SESSION_NAME_DEFAULT)
+    request.get(p::RoleSessionName).unwrap_or(SESSION_NAME_DEFAULT)
 }
 
 /// The inputs of a trust policy's decision. It owns them, so another thread can decide.
@@ -91,7 +92,7 @@ impl<E: Env> Identities<E> {
     ) -> Result<TrustedToken, KmsError> {
         let token = Arc::new(token);
         let VerifiedToken { identity, claims, state } = &*token;
-        if !claims.allows_role(request.text("RoleArn")) {
+        if !claims.allows_role(request.text(p::RoleArn)) {
             return Err(KmsError::new(
                 ErrorCode::InvalidIdentityTokenException,
                 "the token's roles claim does not name this role; get a token for it",
@@ -110,7 +111,7 @@ impl<E: Env> Identities<E> {
                 && Identity::of(state, role)
                     .is_some_and(|of| !state.is_break_glass_role(&of.principal.arn))
         };
-        let role = state.entities_at(request.text("RoleArn")).next().filter(can_be_assumed);
+        let role = state.entities_at(request.text(p::RoleArn)).next().filter(can_be_assumed);
         let role = Arc::clone(role.ok_or_else(not_authorized)?);
 
         let transitive = (1..).zip(&claims.transitive_tag_keys);
@@ -150,7 +151,7 @@ impl<E: Env> Identities<E> {
         TrustedToken { token, role }: TrustedToken,
         request: &ActionRequest,
         deadline: Duration,
-    ) -> Result<Json, KmsError> {
+    ) -> Result<IssuedSession, KmsError> {
         let VerifiedToken { identity, claims, state } = &*token;
         let of = Identity::of(state, &role).ok_or_else(not_authorized)?;
         let (name, now) = (session_name(request), self.host.node.region_now());
@@ -163,7 +164,7 @@ impl<E: Env> Identities<E> {
             web_identity: Some(Arc::clone(identity)),
             ..new_session(SessionKind::WEB_IDENTITY, &of, now, seconds)
         };
-        if let Some(text) = request.get("Policy") {
+        if let Some(text) = request.get(p::Policy) {
             let source = (PolicyKind::Identity, "session policy", text);
             let policy = self.host.costly_decisions.parse(self.host.env(), role.account, source);
             let policy = policy.await?;
@@ -178,11 +179,12 @@ impl<E: Env> Identities<E> {
         state.check_web_session_room(&session, now)?;
         let origin = (Holders::default(), false);
         let stored = self.store_session(state, session, origin, deadline, Command::CreateSession);
-        let mut response = stored.await?;
-        response["SubjectFromWebIdentityToken"] = identity.subject.as_str().into();
-        response["Audience"] = identity.audience.as_str().into();
-        response["Provider"] = identity.provider.as_str().into();
-        response["PackedPolicySize"] = percent.into();
-        Ok(response)
+        Ok(IssuedSession {
+            subject_from_web_identity_token: Some(identity.subject.clone()),
+            audience: Some(identity.audience.clone()),
+            provider: Some(identity.provider.clone()),
+            packed_policy_size: Some(percent),
+            ..stored.await?
+        })
     }
 }

@@ -3,7 +3,7 @@
 
 use keyward_key_store::{Fault, StoreError};
 use keyward_model::{
-    ConnectionErrorCode, CustomKeyStoreId, CustomKeyStoreType, ErrorCode, KmsError,
+    ConnectionErrorCode, CustomKeyStoreId, CustomKeyStoreType, ErrorCode, KmsError, Reason,
 };
 
 use CustomKeyStoreType::{CloudHsm, External};
@@ -67,6 +67,7 @@ impl Failure {
         };
         let why = self.text(store_type);
         KmsError::new(code, format!("The call to custom key store {store} failed: {why}."))
+            .about(Reason::StoreTrouble, store)
     }
 
     /// Returns the error of CreateKey.
@@ -90,6 +91,7 @@ impl Failure {
         };
         let why = self.text(store_type);
         KmsError::new(code, format!("No key was created in custom key store {store}: {why}."))
+            .about(Reason::StoreTrouble, store)
     }
 }
 

@@ -13,7 +13,7 @@ use keyward_api::{GetPublicKeyRequest, GetPublicKeyResponse};
 use keyward_crypto::CryptoError;
 use keyward_env::Env;
 use keyward_hsm::{BackingKey, HsmError, KeyOperation, KeyOutput, PlainMaterial};
-use keyward_model::{Algorithm, ErrorCode, KeySpec, KeyUsage, KmsError};
+use keyward_model::{Algorithm, ErrorCode, KeySpec, KeyUsage, KmsError, Reason};
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
@@ -115,7 +115,8 @@ impl<E: Env> Keys<E> {
                 return Err(KmsError::new(
                     ErrorCode::KMSInvalidStateException,
                     format!("{key_id} is pending import, and its public key is not known yet."),
-                ));
+                )
+                .because(Reason::PendingImport));
             }
             None => {
                 let backing_key = self.current_key(ctx, permitted).await?;

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keyward_env::Env;
 use keyward_hsm::{BackingKey, HsmError};
-use keyward_model::{ErrorCode, KmsError, Origin};
+use keyward_model::{ErrorCode, KmsError, Origin, Reason};
 use keyward_state::{Key, Material};
 
 use super::Keys;
@@ -40,6 +40,7 @@ impl<E: Env> Keys<E> {
             let message =
                 format!("key material {id} of {} is pending import in this Region", arn.as_str());
             KmsError::new(ErrorCode::KMSInvalidStateException, message)
+                .because(Reason::PendingImport)
         };
         if !key.has_token(&material.id) {
             return Err(not_imported());

@@ -8,7 +8,7 @@ use keyward_api::{
     PutKeyPolicyRequest, PutKeyPolicyResponse,
 };
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
+use keyward_model::{ErrorCode, KeyId, KmsError, Reason, Region, key_arn};
 use keyward_policy::PolicyKind;
 use keyward_state::{BoundPolicy, Command};
 
@@ -41,6 +41,7 @@ fn check_lockout(
         KmsError::malformed_policy(
             "The new key policy will not allow you to update the key policy in the future.",
         )
+        .because(Reason::LocksOut)
     })
 }
 

@@ -4,7 +4,8 @@ use keyward_api::CreateKeyRequest;
 use keyward_env::{BoxFuture, Env};
 use keyward_key_store::{Fault, RequestMetadata, TokenKey};
 use keyward_model::{
-    CustomKeyStoreType, ErrorCode, KeyFamily, KeyId, KeySpec, KeyType, KeyUsage, KmsError, key_arn,
+    CustomKeyStoreType, ErrorCode, KeyFamily, KeyId, KeySpec, KeyType, KeyUsage, KmsError, Reason,
+    key_arn,
 };
 use keyward_state::{
     KeyStore, KeyStoreCommand, NewStoredKey, RegionVersion, SessionKind, StoredKey,
@@ -98,11 +99,16 @@ impl<E: Env> Keys<E> {
             let account = ctx.requester.account();
             let store = ctx.state.own_key_store(account, id)?;
             if store.store_type() != store_type {
-                let article = if store.cluster().is_some() { "no" } else { "an" };
+                let (article, reason) = if store.cluster().is_some() {
+                    ("no", Reason::TakesNoXksKey)
+                } else {
+                    ("an", Reason::NeedsXksKey)
+                };
                 return Err(KmsError::validation(format!(
                     "Custom key store {id} needs Origin {} and {article} XksKeyId.",
                     store.store_type().origin()
-                )));
+                ))
+                .because(reason));
             }
             store.require_connected()?;
             let tags = resolve::tags(&request.tags)?;

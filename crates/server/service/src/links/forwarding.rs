@@ -11,7 +11,6 @@ use keyward_state::PeerRegion;
 
 use super::RegionLinks;
 use crate::access::call::Caller;
-use crate::identities::retries::returns_secret;
 
 /// Serves the requests that other Regions forward. The server for AWS's protocols implements it.
 pub trait ForwardedHandler: Send + Sync + 'static {
@@ -55,7 +54,9 @@ impl<E: Env> RegionLinks<E> {
         let home = key.and_then(|key| key.replication.as_ref()).map(|of| of.home_id);
         let knows_secrets =
             |peer: &Arc<PeerRegion>| peer.trust.is_none() || home == Some(peer.region_id);
-        if !returns_secret(action) || state.peer_region(from).is_some_and(knows_secrets) {
+        if action.guards.retry != keyward_api::actions::Retry::SameCredentials
+            || state.peer_region(from).is_some_and(knows_secrets)
+        {
             return Ok(());
         }
         Err(KmsError::access_denied(format!(

@@ -3,13 +3,13 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
-use keyward_api::actions::{Handler, Write};
+use keyward_api::actions::parameters as p;
+use keyward_api::actions::{Handler, Retry, Write};
 use keyward_api::{ActionRequest, ActionResponse};
 use keyward_audit::{EventSource, Record, ResponseElements, Value};
 use keyward_env::Env;
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
 use keyward_raft::BoxFuture;
-use serde_json::Value as Json;
 
 use super::load::Load;
 use super::metrics::CallName;
@@ -22,7 +22,7 @@ use crate::host::ADMIT_TIMEOUT;
 use crate::identities::approvals::{Concern, GuardedCall};
 use crate::identities::context::{ActionContext, ActionNotes};
 use crate::identities::request_digest;
-use crate::identities::retries::returns_secret;
+
 use crate::kms::Kms;
 
 struct ActionCall<'a> {
@@ -112,14 +112,15 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
 
     /// New credentials end with the credential that obtained them, so only that one gets them again.
     fn invocation(&self) -> Option<(InvocationId, [u8; 32])> {
-        let credential = returns_secret(self.request.action).then_some(&self.caller.serial[..]);
+        let credential = (self.request.action.guards.retry == Retry::SameCredentials)
+            .then_some(&self.caller.serial[..]);
         Some((self.invocation_id?, request_digest::of_action(self.request, credential)))
     }
 
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
         let ctx = &self.context(attempt)?;
         attempt.kms.identities.authorize(ctx, &self.notes.decisions).await?;
-        let approval = self.request.get("ApprovalId").and_then(|id| ctx.state.approvals().get(id));
+        let approval = self.request.get(p::ApprovalId).and_then(|id| ctx.state.approvals().get(id));
         if let Some(concern) = approval.and_then(|it| Concern::of(it)) {
             self.concern.get_or_init(|| concern);
         }
@@ -132,9 +133,12 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<ActionResponse, KmsError> {
         let (kms, ctx) = (attempt.kms, &self.context(attempt)?);
+        let check_type = |it: &ActionResponse| {
+            debug_assert!(it.is_of(ctx.request.action), "{}", ctx.request.action.name())
+        };
         if let Some(receipt) = attempt.receipt() {
             self.retry_of.get_or_init(|| uuid(receipt.attempt.request_id));
-            return kms.identities.repeat_response(ctx, receipt).await.map(ActionResponse);
+            return kms.identities.repeat_response(ctx, receipt).await.inspect(check_type);
         }
         kms.identities.list_changing_action(ctx).await?;
         let response = match ctx.request.action.handler {
@@ -142,16 +146,18 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::Read(_, part) => ctx.read_entity(part),
             Handler::Write(kind, Write::Create) => kms.identities.create_entity(ctx, kind).await,
             Handler::Write(_, write) => kms.identities.write_entity(ctx, write).await,
-            Handler::ListVirtualMfaDevices => ctx.page("VirtualMFADevices", [], |()| Json::Null),
-            Handler::ListAccountAliases => ctx.page("AccountAliases", [], |()| Json::Null),
-            Handler::GetCallerIdentity => Ok(ctx.caller_identity()),
-            Handler::AssumeRole => kms.identities.assume_role(ctx).await,
+            Handler::ListVirtualMfaDevices => ctx.no_items("VirtualMFADevices"),
+            Handler::ListAccountAliases => ctx.no_items("AccountAliases"),
+            Handler::GetCallerIdentity => Ok(ctx.caller_identity().into()),
+            Handler::AssumeRole => kms.identities.assume_role(ctx).await.map(Into::into),
             Handler::AssumeRoleWithWebIdentity => unreachable!("it is denied as a signed call"),
-            Handler::GetSessionToken => kms.identities.get_session_token(ctx).await,
+            Handler::GetSessionToken => kms.identities.get_session_token(ctx).await.map(Into::into),
             Handler::CreateForwardAccessSession => {
-                kms.identities.create_forward_access_session(ctx).await
+                kms.identities.create_forward_access_session(ctx).await.map(Into::into)
             }
-            Handler::CreateServiceSession => kms.identities.create_service_session(ctx).await,
+            Handler::CreateServiceSession => {
+                kms.identities.create_service_session(ctx).await.map(Into::into)
+            }
             Handler::AuthorizeRequest => {
                 kms.identities.authorize_request(ctx, &self.notes, self.trace).await
             }
@@ -175,13 +181,13 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::JustifyRequest => kms.identities.justify_request(ctx).await,
             Handler::DenyRequest => kms.identities.decide_approval(ctx, false).await,
             Handler::SealBreakGlass => kms.identities.seal_break_glass(ctx).await,
-            Handler::OpenBreakGlass => kms.identities.open_break_glass(ctx).await,
-            Handler::CloseBreakGlass => kms.identities.close_break_glass(ctx).await,
-            Handler::ListBreakGlass => Ok(ctx.list_break_glass()),
+            Handler::OpenBreakGlass => kms.identities.open_break_glass(ctx).await.map(Into::into),
+            Handler::CloseBreakGlass => kms.identities.close_break_glass(ctx).await.map(Into::into),
+            Handler::ListBreakGlass => Ok(ctx.list_break_glass().into()),
             Handler::SetServiceScope => kms.identities.set_service_scope(ctx).await,
             Handler::ListServiceScopes => ctx.list_service_scopes(),
         };
-        response.map(ActionResponse)
+        response.inspect(check_type)
     }
 
     fn discard_attempt(&self) {

@@ -1,7 +1,7 @@
 //! Counts and logs calls whose caller could not be authenticated.
 
 use keyward_env::{Env, LogLimit};
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, Reason};
 
 use crate::access::call::Caller;
 use crate::audit::Trace;
@@ -45,15 +45,15 @@ impl<E: Env> Kms<E> {
 
     fn reason(&self, caller: Option<&Caller>, error: &KmsError) -> Option<&'static str> {
         // AWS's words, by which its SDKs also recognize a wrong clock.
-        let is_untimely = || {
-            ["Signature expired", "Signature not yet"]
-                .iter()
-                .any(|it| error.message.starts_with(it))
-        };
+
         Some(match (error.code, caller) {
             (ErrorCode::MissingAuthenticationTokenException, _) => "no_signature",
             (ErrorCode::IncompleteSignatureException, _) => "malformed_signature",
-            (ErrorCode::InvalidSignatureException, _) if is_untimely() => "signature_time",
+            (ErrorCode::InvalidSignatureException, _)
+                if error.reason() == Reason::SignatureTime =>
+            {
+                "signature_time"
+            }
             (ErrorCode::InvalidSignatureException, _) => "wrong_signature",
             (ErrorCode::ExpiredTokenException, _) => "expired_session",
             (ErrorCode::InvalidIdentityTokenException, _) => "invalid_token",

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_api::{Operation, Response};
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KeyArn, KmsError};
+use keyward_model::{ErrorCode, KeyArn, KmsError, Reason};
 use keyward_state::{FaultEffect, FaultRule};
 
 use super::kms_call::{Run, owned_key};
@@ -88,7 +88,12 @@ pub(super) fn check(rule: &FaultRule, caller: &Requester<'_>, call: &Call) -> Re
         }
         _ => constant_message(code).to_owned(),
     };
-    Err(KmsError::new(code, message))
+    let reason = match code {
+        C::KMSInvalidStateException if arn.is_some() => Reason::PendingDeletion,
+        C::UnrecognizedClientException => Reason::UnknownAccessKey,
+        _ => Reason::Plain,
+    };
+    Err(KmsError::new(code, message).because(reason))
 }
 
 const fn constant_message(code: ErrorCode) -> &'static str {

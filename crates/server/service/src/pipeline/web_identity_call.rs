@@ -4,6 +4,7 @@
 use std::sync::OnceLock;
 use std::time::Duration;
 
+use keyward_api::actions::parameters as p;
 use keyward_api::{ActionRequest, ActionResponse};
 use keyward_audit::{Actor, EventSource, Record, ResponseElements, UserIdentity, Value};
 use keyward_env::Env;
@@ -73,7 +74,7 @@ fn has_token(text: &str) -> bool {
 
 impl WebIdentityCall<'_> {
     fn role(&self) -> Result<PrincipalArn, KmsError> {
-        let role = self.request.text("RoleArn").parse::<PrincipalArn>().ok();
+        let role = self.request.text(p::RoleArn).parse::<PrincipalArn>().ok();
         role.filter(|arn| arn.kind() == EntityKind::Role).ok_or_else(|| {
             let message = "RoleArn is not valid: expected arn:aws:iam::ACCOUNT:role/NAME.";
             KmsError::new(ErrorCode::InvalidArnException, message)
@@ -123,7 +124,7 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
         if others.any(|(name, value)| has_token(name) || has_token(value)) {
             return Err(KmsError::validation(format!("Send the token only as {TOKEN}.")));
         }
-        if self.request.get("Account").is_some() {
+        if self.request.get(p::Account).is_some() {
             return Err(KmsError::validation("RoleArn names the account: omit Account."));
         }
         self.request.validate()?;
@@ -138,7 +139,7 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<TrustedToken, KmsError> {
         let (kms, role) = (attempt.kms, &self.role()?);
         let presented = PresentedToken {
-            text: self.request.text(TOKEN),
+            text: self.request.text(p::WebIdentityToken),
             role,
             network: network_of(self.trace),
             deadline: attempt.deadline,
@@ -169,7 +170,7 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
     ) -> Result<ActionResponse, KmsError> {
         let issued =
             attempt.kms.identities.issue_web_session(token, self.request, attempt.deadline);
-        issued.await.map(ActionResponse)
+        issued.await.map(Into::into)
     }
 
     fn discard_attempt(&self) {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 
 use keyward_model::limits::POLICY_BYTES_MAX;
-use keyward_model::{AccountId, KmsError, RegionVersion};
+use keyward_model::{AccountId, KmsError, Reason, RegionVersion};
 use keyward_policy::{Policy, PolicyKind, ResourcePolicy};
 use serde::{Deserialize, Serialize};
 
@@ -31,6 +31,10 @@ impl PartialEq for Document {
 
 impl Eq for Document {}
 
+fn malformed(error: keyward_policy::PolicyError) -> KmsError {
+    KmsError::malformed_policy(error.to_string()).about(Reason::PolicyLine, error.position.line)
+}
+
 impl Document {
     /// Compiles the policy in a request. Explanations call it `name`. A policy that is to be stored
     /// must pass [`Self::check_new`] too.
@@ -41,8 +45,7 @@ impl Document {
                 text.len()
             )));
         }
-        let policy = Policy::parse(kind, name, text)
-            .map_err(|error| KmsError::malformed_policy(error.to_string()))?;
+        let policy = Policy::parse(kind, name, text).map_err(malformed)?;
         Ok(Self(Arc::new(Source {
             kind,
             name: name.to_owned(),
@@ -55,7 +58,7 @@ impl Document {
     /// `is_managed` is true for a version of a managed policy.
     pub fn check_new(&self, is_managed: bool, version: RegionVersion) -> Result<(), KmsError> {
         if let Some(error) = self.policy().forbidden(is_managed).next() {
-            return Err(KmsError::malformed_policy(error.to_string()));
+            return Err(malformed(error));
         }
         self.needs().map_or(Ok(()), |(needed, syntax)| {
             version.require(needed, &format!("a policy with {syntax}"))

@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use keyward_model::{
     AccountId, ConnectionErrorCode, ConnectionState, CustomKeyStoreId, CustomKeyStoreType,
-    ErrorCode, KeyId, KmsError, NodeId, Timestamp,
+    ErrorCode, KeyId, KmsError, NodeId, Reason, Timestamp,
 };
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
@@ -212,6 +212,7 @@ impl KeyStore {
             ErrorCode::CustomKeyStoreInvalidStateException,
             format!("custom key store {} is {}: {fix}", self.id, self.connection),
         )
+        .about(Reason::StoreTrouble, self.id)
     }
 
     /// Sets a state that ends all connections and attempts.

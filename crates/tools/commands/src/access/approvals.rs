@@ -1,11 +1,14 @@
 //! `keyward approval`: the two-person rule.
 
 use clap::Subcommand;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{OpenRequest, OpenRequests};
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Actions, Request, items, policy_review, request_review, text};
+use super::policy_review::Review;
+use super::{Actions, Request, policy_review, request_review};
 
 /// The commands of `keyward approval`.
 #[derive(Subcommand)]
@@ -73,72 +76,80 @@ two operators. While it is on, changing it needs an approval too.")]
 
 impl ApprovalCommand {
     pub(super) async fn run(self, connect: &ConnectArgs, actions: &Actions) -> Result<(), Failure> {
-        let (request, done) = match self {
-            Self::Require { operations, approvers, valid } => (
-                Request::new("SetApprovalRule")
-                    .list("Operations", &operations)
-                    .list("Approvers", &approvers)
-                    .optional("ValidSeconds", valid),
-                "the two-person rule is on",
-            ),
-            Self::Off => (Request::new("SetApprovalRule"), "the two-person rule is off"),
-            Self::List => return list(actions).await,
-            Self::Show { id } => return show(connect, actions, &id).await,
+        match self {
+            Self::Require { operations, approvers, valid } => {
+                let request = Request::new(calls::SetApprovalRule)
+                    .list(p::Operations, &operations)
+                    .list(p::Approvers, &approvers)
+                    .optional(p::ValidSeconds, valid);
+                actions.change(request, "the two-person rule is on").await
+            }
+            Self::Off => {
+                actions
+                    .change(Request::new(calls::SetApprovalRule), "the two-person rule is off")
+                    .await
+            }
+            Self::List => list(actions).await,
+            Self::Show { id } => show(connect, actions, &id).await,
             Self::Justify { id, reason } => {
-                let request =
-                    Request::new("JustifyRequest").with("ApprovalId", &id).with("Reason", &reason);
-                let requester = &find(actions, &id).await?["Requester"];
+                let request = Request::new(calls::JustifyRequest)
+                    .with(p::ApprovalId, &id)
+                    .with(p::Reason, &reason);
+                let requester = &find(actions, &id).await?.requester;
                 // With two certificates, the request can be that of either.
                 let is_preferred =
-                    actions.call(Request::new("GetCallerIdentity")).await?["Arn"] == *requester;
+                    actions.call(Request::new(calls::GetCallerIdentity)).await?.arn == *requester;
                 let caller = if is_preferred { actions } else { &Actions::as_principal(connect)? };
-                return caller.change(request, "the approvers see your reason").await;
+                caller.change(request, "the approvers see your reason").await
             }
-            Self::Approve { id, holder_key, reason } => (
-                Request::new("ApproveRequest")
-                    .with("ApprovalId", &id)
-                    .optional("HolderKeySha256", holder_key)
-                    .optional("Reason", reason),
-                "approved: the requester can now repeat the call, once",
-            ),
-            Self::Deny { id, reason } => (
-                Request::new("DenyRequest").optional("Reason", reason).with("ApprovalId", &id),
-                "denied",
-            ),
-        };
-        actions.change(request, done).await
+            Self::Approve { id, holder_key, reason } => {
+                let request = Request::new(calls::ApproveRequest)
+                    .with(p::ApprovalId, &id)
+                    .optional(p::HolderKeySha256, holder_key)
+                    .optional(p::Reason, reason);
+                actions
+                    .change(request, "approved: the requester can now repeat the call, once")
+                    .await
+            }
+            Self::Deny { id, reason } => {
+                let request = Request::new(calls::DenyRequest)
+                    .optional(p::Reason, reason)
+                    .with(p::ApprovalId, &id);
+                actions.change(request, "denied").await
+            }
+        }
     }
 }
 
 async fn list(actions: &Actions) -> Result<(), Failure> {
-    let mut found = actions.all_pages(Request::new("ListApprovals"), "Approvals").await?;
-    let (rule, approvals) = (found["Rule"].take(), found["Approvals"].take());
+    let OpenRequests { rule, approvals, .. } =
+        actions.all_pages(Request::new(calls::ListApprovals)).await?;
     if actions.format == Format::Json {
-        print_fields(Format::Json, &[("Rule", rule), ("Approvals", approvals)]);
+        print_fields(Format::Json, &[("Rule", json!(rule)), ("Approvals", json!(approvals))]);
         return Ok(());
     }
-    match rule.is_null() {
-        true => outln!("the two-person rule is off"),
-        false => actions.print_object(&rule, &["Operations", "Approvers", "ValidSeconds"]),
+    match rule {
+        None => outln!("the two-person rule is off"),
+        Some(rule) => actions.print_object(&members!(rule, operations, approvers, valid_seconds)),
     }
-    for approval in items(&approvals) {
-        print(actions, approval.clone());
-        if new_key_policy(approval).is_some() || approval["CanReview"] == true {
-            outln!("See what it changes: keyward approval show {}", text(&approval["ApprovalId"]));
+    for approval in &approvals {
+        print(actions, approval);
+        if new_key_policy(approval).is_some() || approval.can_review {
+            outln!("See what it changes: keyward approval show {}", approval.approval_id.as_str());
         }
     }
     Ok(())
 }
 
 /// Returns the key and the policy, if the request is for PutKeyPolicy.
-fn new_key_policy(approval: &Value) -> Option<(&str, &str)> {
-    let parameter = |name: &str| approval["Parameters"][name].as_str();
-    parameter("keyArn").zip(parameter("policy")).filter(|_| approval["Operation"] == "PutKeyPolicy")
+fn new_key_policy(approval: &OpenRequest) -> Option<(&str, &str)> {
+    let parameter = |name: &str| approval.parameters.get(name).map(String::as_str);
+    parameter("keyArn").zip(parameter("policy")).filter(|_| approval.operation == "PutKeyPolicy")
 }
 
-async fn find(actions: &Actions, id: &str) -> Result<Value, Failure> {
-    let all = actions.list(Request::new("ListApprovals"), "Approvals").await?;
-    let approval = items(&all).iter().find(|one| one["ApprovalId"] == id).ok_or_else(|| {
+async fn find(actions: &Actions, id: &str) -> Result<OpenRequest, Failure> {
+    let all = actions.all_pages(Request::new(calls::ListApprovals)).await?.approvals;
+    let approval = all.iter().find(|one| one.approval_id == id).ok_or_else(|| {
         Failure::new(format!("you can see no request {id}"))
             .with_exit(Exit::Rejected)
             .next("see `keyward approval list`. A request also ends when it expires, or a policy that it shows changes")
@@ -148,43 +159,40 @@ async fn find(actions: &Actions, id: &str) -> Result<Value, Failure> {
 
 async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), Failure> {
     let approval = &find(actions, id).await?;
-    let review = match new_key_policy(approval) {
-        Some((key, policy)) => policy_review::fetch(connect, actions, approval, key, policy).await,
-        None if approval["CanReview"] == true => {
-            let found = actions.call(Request::new("ReviewRequest").with("ApprovalId", id)).await;
-            found.unwrap_or_else(|why| json!({"NotShown": [why.to_string()]}))
+    let (mut of_policy, mut of_other) = (None, None);
+    match new_key_policy(approval) {
+        Some((key, policy)) => {
+            of_policy = Some(policy_review::fetch(connect, actions, approval, key, policy).await)
         }
-        None => Value::Null,
-    };
+        None if approval.can_review => {
+            match actions.call(Request::new(calls::ReviewRequest).with(p::ApprovalId, id)).await {
+                Ok(review) => of_other = Some(review),
+                Err(why) => {
+                    of_policy =
+                        Some(Review { not_shown: vec![why.to_string()], ..Review::default() })
+                }
+            }
+        }
+        None => {}
+    }
     if actions.format == Format::Json {
-        print_fields(Format::Json, &[("Approval", approval.clone()), ("Review", review)]);
+        let review = of_other.map_or(json!(of_policy), |review| json!(review));
+        print_fields(Format::Json, &[("Approval", json!(approval)), ("Review", review)]);
     } else {
-        policy_review::print(&review);
-        if !review.is_null() {
-            request_review::print(&review)?;
-        }
-        print(actions, approval.clone());
+        of_policy.iter().for_each(policy_review::print);
+        of_other.iter().for_each(request_review::print);
+        print(actions, approval);
     }
     Ok(())
 }
 
-fn print(actions: &Actions, mut approval: Value) {
+fn print(actions: &Actions, approval: &OpenRequest) {
     // Each parameter has one line. Tables escape line breaks, so a requester cannot forge one.
-    let parameters = approval["Parameters"].as_object().into_iter().flatten();
-    approval["Parameters"] = parameters.map(|(name, value)| json!({ name: value })).collect();
+    let parameters = approval.parameters.iter().map(|(name, value)| json!({ name: value }));
+    let mut shown =
+        members!(approval, approval_id, status, requester, holders, reason, operation).to_vec();
+    shown.push(("Parameters".to_owned(), parameters.collect()));
+    shown.extend(members!(approval, decided_by, expiration));
     outln!("");
-    actions.print_object(
-        &approval,
-        &[
-            "ApprovalId",
-            "Status",
-            "Requester",
-            "Holders",
-            "Reason",
-            "Operation",
-            "Parameters",
-            "DecidedBy",
-            "Expiration",
-        ],
-    );
+    actions.print_object(&shown);
 }

@@ -3,33 +3,24 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::AbleSubject;
 use keyward_model::AccountId;
 use keyward_policy::{ConditionKey, issuer_of};
 use keyward_terminal::output::{Format, outln};
 use keyward_terminal::{ConnectArgs, Failure};
-use serde_json::Value;
+use serde_json::json;
 
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::keys::{parse_pair, read_policy};
 
 pub(super) async fn explain(actions: &Actions, request_id: &str) -> Result<(), Failure> {
-    let found = actions.call(Request::new("ExplainRequest").with("RequestId", request_id)).await?;
-    actions.print_object(
-        &found,
-        &[
-            "RequestId",
-            "Time",
-            "Principal",
-            "Issuer",
-            "Subject",
-            "Operation",
-            "Resources",
-            "Outcome",
-            "Message",
-            "Findings",
-            "Remedy",
-        ],
-    );
+    let found =
+        actions.call(Request::new(calls::ExplainRequest).with(p::RequestId, request_id)).await?;
+    actions.print_object(&members!(
+        found, request_id, time, principal, issuer, subject, operation, resources, outcome,
+        message, findings, remedy
+    ));
     Ok(())
 }
 
@@ -74,30 +65,20 @@ impl SimulateArgs {
             let key = self.issuer.as_ref().map(|issuer| format!("{issuer}:{claim}"));
             self.context.extend(key.zip(value));
         }
-        let request = Request::new("SimulateRequest")
-            .with("Principal", &self.principal)
-            .with("ActionName", &self.action)
-            .optional("KeyId", self.key_id)
-            .optional("ResourceArn", self.resource)
-            .pairs("Context", &self.context);
+        let request = Request::new(calls::SimulateRequest)
+            .with(p::Principal, &self.principal)
+            .with(p::ActionName, &self.action)
+            .optional(p::KeyId, self.key_id)
+            .optional(p::ResourceArn, self.resource)
+            .pairs(p::Context, &self.context);
         let result = actions.call(request).await?;
-        actions.print_object(
-            &result,
-            &[
-                "Allowed",
-                "Principal",
-                "Issuer",
-                "Subject",
-                "Audience",
-                "Action",
-                "Resource",
-                "Findings",
-                "Remedy",
-            ],
-        );
-        match result["Allowed"].as_bool() {
-            Some(true) => Ok(()),
-            _ => Err(Failure::new("the call would be denied")),
+        actions.print_object(&members!(
+            result, allowed, principal, issuer, subject, audience, action, resource, findings,
+            remedy
+        ));
+        match result.allowed {
+            true => Ok(()),
+            false => Err(Failure::new("the call would be denied")),
         }
     }
 }
@@ -117,13 +98,15 @@ pub struct LintArgs {
 
 impl LintArgs {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
-        let mut request = Request::new("LintPolicies").optional("KeyId", self.key_id);
+        let mut request = Request::new(calls::LintPolicies).optional(p::KeyId, self.key_id);
         if let Some(file) = self.file {
             let document = read_policy(&file)?;
             let policy_type = self.policy_type.as_deref().unwrap_or(guess_type(&document));
-            request = request.with("PolicyType", policy_type).with("PolicyDocument", &document);
+            request = request.with(p::PolicyType, policy_type).with(p::PolicyDocument, &document);
         }
-        match actions.print_all(request, "Warnings", &["Rule", "Resource", "Message"]).await? {
+        let warnings = actions.all_pages(request).await?.warnings;
+        print_members!(actions.format, "Warnings", warnings, rule, resource, message);
+        match warnings.len() {
             0 => Ok(()),
             count => Err(Failure::new(format!("the check found {count} warning(s)"))),
         }
@@ -158,44 +141,38 @@ pub struct WhoCanArgs {
 impl WhoCanArgs {
     pub(crate) async fn run(&self, connect: &ConnectArgs) -> Result<(), Failure> {
         let actions = Actions::as_operator(connect, self.account)?;
-        let request =
-            Request::new("WhoCan").with("KeyId", &self.key_id).with("ActionName", &self.action);
-        let mut found = actions.all_pages(request, "Principals").await?;
-        let summary =
-            ["KeyArn", "KeyState", "Action", "Principals", "CanChangePolicy", "NotIncluded"];
-        if actions.format == Format::Json {
-            actions.print_object(&found, &summary);
-            return Ok(());
-        }
-        let principals = found["Principals"].take();
-        found["Principals"] = items(&principals).len().into();
-        actions.print_object(&found, &summary);
-        for principal in items(&principals) {
+        let request = Request::new(calls::WhoCan)
+            .with(p::KeyId, &self.key_id)
+            .with(p::ActionName, &self.action);
+        let found = actions.all_pages(request).await?;
+        let is_json = actions.format == Format::Json;
+        let principals =
+            if is_json { json!(found.principals) } else { found.principals.len().into() };
+        let mut summary = members!(found, key_arn, key_state, action).to_vec();
+        summary.push(("Principals".to_owned(), principals));
+        summary.extend(members!(found, can_change_policy, not_included));
+        actions.print_object(&summary);
+        for principal in found.principals.iter().filter(|_| !is_json) {
             outln!("");
-            let mut shown = principal.clone();
-            let mut subjects: Vec<_> =
-                items(&principal["WebIdentities"]).iter().map(describe).collect();
-            subjects
-                .extend((principal["HasMoreWebIdentities"] == true).then(|| "and more".to_owned()));
-            shown["WebIdentities"] = subjects.into();
-            actions.print_object(
-                &shown,
-                &["Arn", "Conditional", "Findings", "AssumableBy", "WebIdentities"],
-            );
+            let more = principal.has_more_web_identities.then(|| "and more".to_owned());
+            let subjects = principal.web_identities.iter().map(describe).chain(more);
+            let mut shown = members!(principal, arn, conditional, findings, assumable_by).to_vec();
+            shown.push(("WebIdentities".to_owned(), subjects.collect()));
+            actions.print_object(&shown);
         }
         Ok(())
     }
 }
 
 /// Describes a subject that can become a role.
-fn describe(identity: &Value) -> String {
-    let kind = if identity["IsPattern"] == true { "subjects like" } else { "subject" };
+fn describe(identity: &AbleSubject) -> String {
+    let kind = if identity.is_pattern { "subjects like" } else { "subject" };
     let mut line =
-        format!("{kind} {:?} of {}", text(&identity["Subject"]), text(&identity["Issuer"]));
-    if let Some(role) = identity["Via"].as_str() {
+        format!("{kind} {:?} of {}", identity.subject.as_str(), identity.issuer.as_str());
+    if let Some(role) = identity.via.as_deref() {
         line += &format!(", via {role}");
     }
-    if identity["Conditional"] == true {
+    if identity.conditional {
         line += " (conditional)";
     }
     line

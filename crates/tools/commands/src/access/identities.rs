@@ -4,12 +4,16 @@ use std::path::PathBuf;
 use std::str::FromStr;
 
 use clap::{Args, Subcommand};
+use keyward_api::actions::Call;
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::responses::Paged;
+use keyward_api::responses::{Described, IamEntity};
 use keyward_model::AccountId;
 use keyward_terminal::{ConnectArgs, Failure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::policies::policy_arn;
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::keys::{parse_pair, read_policy};
 
 const USER: &str = "User";
@@ -38,10 +42,9 @@ impl FromStr for Identity {
 }
 
 impl Identity {
-    /// Returns a request that names this identity. `*` in `action` stands for the kind.
-    pub(super) fn request(&self, action: &str) -> Request {
-        Request::new(&action.replace('*', self.kind))
-            .with(&format!("{}Name", self.kind), &self.name)
+    /// Returns a request about this identity. `of_users` is the action that does the same for users.
+    pub(super) fn request<A: Takes<p::UserName>>(&self, of_users: A) -> Request<A> {
+        Request::new(of_users).on(self.kind, &self.name)
     }
 }
 
@@ -199,7 +202,10 @@ pub enum TagCommand {
 impl UserCommand {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
         match self {
-            Self::Create(args) => create(actions, USER, args.request(actions, USER).await?).await,
+            Self::Create(args) => {
+                let request = Request::new(calls::CreateUser).with(p::UserName, &args.name);
+                create(actions, USER, args.add_to(request, actions).await?).await
+            }
             Self::Common(command) => command.run(actions, USER).await,
             Self::Tags(command) => command.run(actions, USER).await,
         }
@@ -208,22 +214,21 @@ impl UserCommand {
 
 impl GroupCommand {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
-        let (action, Membership { group, user }, done) = match self {
+        match self {
             Self::Create { name } => {
-                return create(
-                    actions,
-                    GROUP,
-                    Request::new("CreateGroup").with("GroupName", &name),
-                )
-                .await;
+                create(actions, GROUP, Request::new(calls::CreateGroup).with(p::GroupName, name))
+                    .await
             }
-            Self::Common(command) => return command.run(actions, GROUP).await,
-            Self::AddUser(membership) => ("AddUserToGroup", membership, "added"),
-            Self::RemoveUser(membership) => ("RemoveUserFromGroup", membership, "removed"),
-        };
-        actions
-            .change(Request::new(action).with("GroupName", &group).with("UserName", &user), done)
-            .await
+            Self::Common(command) => command.run(actions, GROUP).await,
+            Self::AddUser(Membership { group, user }) => {
+                let request = Request::new(calls::AddUserToGroup).with(p::GroupName, group);
+                actions.change(request.with(p::UserName, user), "added").await
+            }
+            Self::RemoveUser(Membership { group, user }) => {
+                let request = Request::new(calls::RemoveUserFromGroup).with(p::GroupName, group);
+                actions.change(request.with(p::UserName, user), "removed").await
+            }
+        }
     }
 }
 
@@ -243,43 +248,49 @@ impl RoleCommand {
         };
         match self {
             Self::Create { common, trust, description, max_session } => {
+                let request = Request::new(calls::CreateRole).with(p::RoleName, &common.name);
                 let request = common
-                    .request(actions, ROLE)
+                    .add_to(request, actions)
                     .await?
-                    .with("AssumeRolePolicyDocument", &read_policy(&trust)?)
-                    .optional("Description", description)
-                    .optional("MaxSessionDuration", max_session);
+                    .with(p::AssumeRolePolicyDocument, &read_policy(&trust)?)
+                    .optional(p::Description, description)
+                    .optional(p::MaxSessionDuration, max_session);
                 create(actions, ROLE, request).await
             }
             Self::Common(command) => command.run(actions, ROLE).await,
             Self::SetTrust { name, file } => {
-                let request = Request::new("UpdateAssumeRolePolicy")
-                    .with("RoleName", &name)
-                    .with("PolicyDocument", &read_policy(&file)?);
+                let request = Request::new(calls::UpdateAssumeRolePolicy)
+                    .with(p::RoleName, &name)
+                    .with(p::PolicyDocument, &read_policy(&file)?);
                 actions.change(request, "the trust policy was replaced").await
             }
             Self::Tags(command) => command.run(actions, ROLE).await,
             Self::Assume { role, session_name, valid, external_id, policy, tags } => {
-                let request = Request::new("AssumeRole")
-                    .with("RoleArn", &actions.arn("role", &role).await?)
-                    .with("RoleSessionName", &session_name)
-                    .optional("DurationSeconds", valid)
-                    .optional("ExternalId", external_id)
-                    .optional("Policy", policy.as_deref().map(read_policy).transpose()?)
-                    .pairs("Tags", &tags);
-                actions.begin_session(request, "assume the role again").await
+                let request = Request::new(calls::AssumeRole)
+                    .with(p::RoleArn, &actions.arn("role", &role).await?)
+                    .with(p::RoleSessionName, &session_name)
+                    .optional(p::DurationSeconds, valid)
+                    .optional(p::ExternalId, external_id)
+                    .optional(p::Policy, policy.as_deref().map(read_policy).transpose()?)
+                    .pairs(p::Tags, &tags);
+                keyward_terminal::output::check_secret_output()?;
+                let session = actions.call(request).await?;
+                let arn = session.assumed_role_user.map(|user| user.arn);
+                actions.print_session(arn, &session.credentials, "assume the role again")
             }
         }
     }
 }
 
 impl CreateArgs {
-    async fn request(self, actions: &Actions, kind: &'static str) -> Result<Request, Failure> {
-        let request = Identity { kind, name: self.name }.request("Create*");
-        let request = request.optional("Path", self.path).pairs("Tags", &self.tags);
+    async fn add_to<A>(self, request: Request<A>, actions: &Actions) -> Result<Request<A>, Failure>
+    where
+        A: Takes<p::Path> + Takes<p::Tags> + Takes<p::PermissionsBoundary>,
+    {
+        let request = request.optional(p::Path, self.path).pairs(p::Tags, &self.tags);
         Ok(match self.boundary {
             Some(policy) => {
-                request.with("PermissionsBoundary", &policy_arn(actions, &policy).await?)
+                request.with(p::PermissionsBoundary, &policy_arn(actions, &policy).await?)
             }
             None => request,
         })
@@ -290,13 +301,23 @@ impl CommonCommand {
     async fn run(self, actions: &Actions, kind: &'static str) -> Result<(), Failure> {
         match self {
             Self::List => {
-                let request = Request::new(&format!("List{kind}s"));
+                let mut all =
+                    actions.all_pages(Request::new(calls::ListUsers).for_kind(kind)).await?;
+                let row = |one: &IamEntity| {
+                    vec![one.named.name().into(), json!(one.arn), json!(one.create_date)]
+                };
                 let columns = [&format!("{kind}Name"), "Arn", "CreateDate"];
-                actions.print_all(request, &format!("{kind}s"), &columns).await.map(drop)
+                keyward_terminal::output::print_list(
+                    actions.format,
+                    &format!("{kind}s"),
+                    &columns,
+                    &Vec::from_iter(all.items().iter().map(row)),
+                );
+                Ok(())
             }
             Self::Show { name } => show(actions, &Identity { kind, name }).await,
             Self::Delete { name } => {
-                actions.change(Identity { kind, name }.request("Delete*"), "deleted").await
+                actions.change(Identity { kind, name }.request(calls::DeleteUser), "deleted").await
             }
         }
     }
@@ -304,67 +325,73 @@ impl CommonCommand {
 
 impl TagCommand {
     async fn run(self, actions: &Actions, kind: &'static str) -> Result<(), Failure> {
-        let (request, done) = match self {
+        match self {
             Self::Tag { name, tags } => {
-                (Identity { kind, name }.request("Tag*").pairs("Tags", &tags), "tagged")
+                let request = Identity { kind, name }.request(calls::TagUser).pairs(p::Tags, &tags);
+                actions.change(request, "tagged").await
             }
             Self::Untag { name, tags } => {
-                (Identity { kind, name }.request("Untag*").list("TagKeys", &tags), "untagged")
+                let request =
+                    Identity { kind, name }.request(calls::UntagUser).list(p::TagKeys, &tags);
+                actions.change(request, "untagged").await
             }
-        };
-        actions.change(request, done).await
+        }
     }
 }
 
-async fn create(actions: &Actions, kind: &str, request: Request) -> Result<(), Failure> {
-    let created = actions.call(request).await?;
-    actions.print_object(&created[kind], &[&format!("{kind}Name"), "Arn", "CreateDate"]);
+pub(super) async fn create(
+    actions: &Actions,
+    kind: &str,
+    request: Request<impl Call<Response = Described>>,
+) -> Result<(), Failure> {
+    let created = actions.call(request).await?.entity();
+    let [arn, date] = members!(created, arn, create_date);
+    actions.print_object(&[(format!("{kind}Name"), created.named.name().into()), arn, date]);
     Ok(())
 }
 
 async fn show(actions: &Actions, identity: &Identity) -> Result<(), Failure> {
     let kind = identity.kind;
-    let column =
-        |all: &Value, name: &str| items(all).iter().map(|item| item[name].clone()).collect();
-    let mut response = actions.all_pages(identity.request("Get*"), "Users").await?;
-    let mut shown = response[kind].take();
-    let attached =
-        actions.list(identity.request("ListAttached*Policies"), "AttachedPolicies").await?;
-    shown["AttachedPolicies"] = column(&attached, "PolicyArn");
-    shown["InlinePolicies"] =
-        actions.list(identity.request("List*Policies"), "PolicyNames").await?;
-    shown["PermissionsBoundary"] = shown["PermissionsBoundary"]["PermissionsBoundaryArn"].clone();
-    if kind == GROUP {
-        shown["Users"] = column(&response["Users"], "UserName");
+    let names = |all: Option<Vec<IamEntity>>| {
+        all.map(|all| Value::from_iter(all.iter().map(|one| one.named.name())))
+    };
+    let (entity, users) = if kind == GROUP {
+        let found = actions
+            .all_pages(Request::new(calls::GetGroup).with(p::GroupName, &identity.name))
+            .await?;
+        (found.group.unwrap_or_default(), found.users)
     } else {
-        let tags = items(&shown["Tags"]).iter();
-        shown["Tags"] = tags.map(|tag| (text(&tag["Key"]), text(&tag["Value"]))).collect();
-    }
-    if kind == USER {
-        let groups = actions.list(identity.request("ListGroupsForUser"), "Groups").await?;
-        shown["Groups"] = column(&groups, "GroupName");
-    }
-    // On one line.
-    if let Ok(trust) = text(&shown["AssumeRolePolicyDocument"]).parse::<Value>() {
-        shown["TrustPolicy"] = trust.to_string().into();
-    }
-    actions.print_object(
-        &shown,
-        &[
-            &format!("{kind}Name"),
-            &format!("{kind}Id"),
-            "Arn",
-            "CreateDate",
-            "Description",
-            "MaxSessionDuration",
-            "Tags",
-            "Groups",
-            "Users",
-            "AttachedPolicies",
-            "InlinePolicies",
+        (actions.call(identity.request(calls::GetUser)).await?.entity(), None)
+    };
+    let attached = actions
+        .all_pages(identity.request(calls::ListAttachedUserPolicies))
+        .await?
+        .attached_policies;
+    let inline = actions.all_pages(identity.request(calls::ListUserPolicies)).await?.policy_names;
+    let groups = match kind {
+        USER => actions.all_pages(identity.request(calls::ListGroupsForUser)).await?.groups,
+        _ => None,
+    };
+    let tags = entity.tags.iter().flatten().map(|tag| (tag.key.as_str(), tag.value.as_str()));
+    let trust =
+        entity.assume_role_policy_document.as_ref().and_then(|text| text.parse::<Value>().ok());
+    let mut shown =
+        members!(entity.named, user_name, user_id, group_name, group_id, role_name, role_id)
+            .to_vec();
+    shown.extend(members!(entity, arn, create_date, description, max_session_duration));
+    let details = [
+        ("Tags", (kind != GROUP).then(|| Value::from_iter(tags)).into()),
+        ("Groups", names(groups).into()),
+        ("Users", names(users).into()),
+        ("AttachedPolicies", attached.into_iter().map(|one| one.policy_arn).collect::<Value>()),
+        ("InlinePolicies", inline.into()),
+        (
             "PermissionsBoundary",
-            "TrustPolicy",
-        ],
-    );
+            entity.permissions_boundary.map(|it| it.permissions_boundary_arn).into(),
+        ),
+        ("TrustPolicy", trust.map(|it| it.to_string()).into()),
+    ];
+    shown.extend(details.map(|(name, value)| (name.to_owned(), value)));
+    actions.print_object(&shown);
     Ok(())
 }

@@ -3,13 +3,15 @@
 use std::path::PathBuf;
 
 use clap::Args;
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::responses::{AccessChange, AccessRow, AllowedAction, Preview, Searched};
 use keyward_model::{AccountId, Timestamp};
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
 use keyward_terminal::{ConnectArgs, Failure};
 use keyward_usage::Hour;
 use serde_json::Value;
 
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::keys::read_policy;
 use crate::usage::parse_time;
 
@@ -44,37 +46,38 @@ pub struct KeyAccessArgs {
 
 impl KeyAccessArgs {
     pub(crate) async fn run(&self, connect: &ConnectArgs) -> Result<(), Failure> {
-        let request = Request::new("ListKeyAccess")
-            .with("KeyId", &self.key_id)
-            .with("Show", &self.show)
-            .optional("Text", self.search.as_ref())
-            .optional("Since", self.since.map(Hour::of));
+        let request = Request::new(calls::ListKeyAccess)
+            .with(p::KeyId, &self.key_id)
+            .with(p::Show, &self.show)
+            .optional(p::Text, self.search.as_ref())
+            .optional(p::Since, self.since.map(Hour::of));
         let actions = Actions::as_operator(connect, self.account)?;
-        let found = all_rows(&actions, request, "Principals").await?;
-        if found["AccessHidden"] == true {
+        let found = all_rows(&actions, request).await?;
+        warn_of_hidden_usage(found.usage_hidden);
+        if found.access_hidden {
             errln!("warning: what principals can do is hidden: it needs keyward:WhoCan");
         }
         if actions.format == Format::Json {
-            print_json(found);
+            print_json(without_paging(&found));
             return Ok(());
         }
-        actions.print_object(&found, &["KeyArn", "KeyState", "Since", "NotIncluded"]);
+        actions.print_object(&members!(found, key_arn, key_state, since, not_included));
         outln!("");
         let mut columns = vec!["Principal"];
-        if found["AccessHidden"] != true {
+        if !found.access_hidden {
             columns.extend(["CanUse", "CanManage", "CanRead"]);
         }
-        if found["UsageHidden"] != true {
+        if !found.usage_hidden {
             columns.extend(["Used", "LastUsedHour", "Denied"]);
         }
-        let row = |one: &Value| columns.iter().map(|column| cell(one, column)).collect();
-        let rows: Vec<_> = items(&found["Principals"]).iter().map(row).collect();
+        let row = |one| columns.iter().map(|column| cell(one, column)).collect();
+        let rows: Vec<_> = found.principals.iter().map(row).collect();
         print_list(actions.format, "Principals", &columns, &rows);
-        for role in items(&found["Principals"]) {
-            for other in items(&role["AssumableBy"]).iter().chain(items(&role["TrustedTokens"])) {
-                outln!("{} can assume {}", shown_name(text(other)), text(&role["Arn"]));
+        for role in &found.principals {
+            for other in role.assumable_by.iter().chain(role.trusted_tokens.as_slice()) {
+                outln!("{} can assume {}", shown_name(other), role.arn.as_str());
             }
-            if role["HasMoreAssumers"] == true {
+            if role.has_more_assumers {
                 outln!("and more: see `keyward key who-can`");
             }
         }
@@ -82,26 +85,24 @@ impl KeyAccessArgs {
     }
 }
 
-pub(super) fn cell(principal: &Value, column: &str) -> Value {
-    let can = |group| {
-        let all = items(&principal["Can"]).iter().filter(|one| one["Group"] == group);
+pub(super) fn cell(principal: &AccessRow, column: &str) -> Value {
+    let can = |group: &str| {
+        let all = principal.can.iter().filter(|one| one.group == group);
         some_of(all.map(marked).collect())
     };
-    let did = items(&principal["Did"]).iter();
-    let uses = did.clone().filter(|one| one["Group"] == "use" && !one["LastHour"].is_null());
+    let did = principal.did.iter();
+    let uses = did.clone().filter(|one| one.group == "use" && one.last_hour.is_some());
     match column {
         "CanUse" => can("use"),
         "CanManage" => can("manage"),
         "CanRead" => can("read"),
-        "Used" => some_of(uses.map(|one| text(&one["Operation"]).to_owned()).collect()),
-        "LastUsedHour" => uses.map(|one| text(&one["LastHour"])).max().unwrap_or("-").into(),
-        "Denied" => did.filter_map(|one| one["Denied"].as_u64()).sum::<u64>().into(),
-        _ => name_of(principal),
+        "Used" => some_of(uses.map(|one| one.operation.to_owned()).collect()),
+        "LastUsedHour" => {
+            uses.map(|one| one.last_hour.as_deref().unwrap_or_default()).max().unwrap_or("-").into()
+        }
+        "Denied" => did.map(|one| one.denied).sum::<u64>().into(),
+        _ => shown_name(&principal.arn).into(),
     }
-}
-
-fn name_of(row: &Value) -> Value {
-    shown_name(text(&row["Arn"])).into()
 }
 
 pub(super) fn shown_name(arn: &str) -> &str {
@@ -109,9 +110,9 @@ pub(super) fn shown_name(arn: &str) -> &str {
 }
 
 /// Returns the name of an action, with a mark if it is conditional.
-fn marked(action: &Value) -> String {
-    let name = text(&action["Action"]).trim_start_matches("kms:");
-    format!("{name}{}", if action["Conditional"] == true { "?" } else { "" })
+fn marked(action: &AllowedAction) -> String {
+    let name = action.action.trim_start_matches("kms:");
+    format!("{name}{}", if action.conditional { "?" } else { "" })
 }
 
 /// Returns the names, or their number if they are many.
@@ -125,35 +126,41 @@ fn some_of(names: Vec<String>) -> Value {
 }
 
 /// Returns all pages as one object, and warns of what any of them lacks.
-pub(super) async fn all_rows(
+pub(super) async fn all_rows<A>(
     actions: &Actions,
-    request: Request,
-    list: &str,
-) -> Result<Value, Failure> {
-    let mut request = request.with("MaxItems", "500");
-    let (mut rows, mut gaps) = (Vec::new(), Vec::new());
-    let mut last = loop {
-        let page = actions.call(request.clone()).await?;
-        rows.extend_from_slice(items(&page[list]));
-        for gap in items(&page["NotCovered"]) {
-            if !gaps.contains(gap) {
-                errln!("warning: not covered: {}", text(gap).replace(char::is_control, " "));
-                gaps.push(gap.clone());
-            }
+    request: Request<A>,
+) -> Result<A::Response, Failure>
+where
+    A: Takes<p::Marker, Response: Searched> + Takes<p::MaxItems>,
+{
+    let gaps = &std::sync::Mutex::new(Vec::new());
+    let known = || gaps.lock().unwrap_or_else(std::sync::PoisonError::into_inner);
+    let call = |request| async move {
+        let mut page = actions.call::<A>(request).await?;
+        for gap in page.not_covered().drain(..).filter(|gap| !known().contains(gap)) {
+            errln!("warning: not covered: {}", gap.replace(char::is_control, " "));
+            known().push(gap);
         }
-        match page["Marker"].as_str() {
-            Some(marker) => request = request.with("Marker", marker),
-            None => break page,
-        }
+        Ok::<_, Failure>(page)
     };
-    if last["UsageHidden"] == true {
-        errln!("warning: what principals did is hidden: it needs keyward:GetUsage");
-    }
-    (last[list], last["NotCovered"]) = (rows.into(), gaps.into());
-    if let Some(members) = last.as_object_mut() {
+    let mut all = super::all_pages(request.with(p::MaxItems, 500_u32), call).await?;
+    all.not_covered().append(&mut known());
+    Ok(all)
+}
+
+/// Returns the JSON of [`all_rows`].
+pub(super) fn without_paging(all: &impl serde::Serialize) -> Value {
+    let mut shown = serde_json::json!(all);
+    if let Some(members) = shown.as_object_mut() {
         members.retain(|name, _| name != "Marker" && name != "Searched");
     }
-    Ok(last)
+    shown
+}
+
+pub(super) fn warn_of_hidden_usage(is_hidden: bool) {
+    if is_hidden {
+        errln!("warning: what principals did is hidden: it needs keyward:GetUsage");
+    }
 }
 
 #[derive(Args)]
@@ -166,23 +173,24 @@ pub struct PreviewArgs {
 
 impl PreviewArgs {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
-        let request = Request::new("PreviewKeyPolicy")
-            .with("KeyId", &self.key_id)
-            .with("PolicyDocument", &read_policy(&self.file)?);
-        let found = all_rows(actions, request, "Changes").await?;
-        print_preview(actions.format, found);
+        let request = Request::new(calls::PreviewKeyPolicy)
+            .with(p::KeyId, &self.key_id)
+            .with(p::PolicyDocument, &read_policy(&self.file)?);
+        let found = all_rows(actions, request).await?;
+        warn_of_hidden_usage(found.usage_hidden);
+        print_preview(actions.format, &found);
         Ok(())
     }
 }
 
-pub(super) fn print_preview(format: Format, found: Value) {
-    if found["LocksOut"] == true {
+pub(super) fn print_preview(format: Format, found: &Preview) {
+    if found.locks_out {
         errln!("warning: no principal could change this policy again, except by break-glass");
-    } else if found["LocksOutCaller"] == true {
+    } else if found.locks_out_caller == Some(true) {
         errln!("warning: you could not change this policy again");
     }
-    match items(&found["Changes"]) {
-        _ if format == Format::Json => print_json(found),
+    match found.changes.as_slice() {
+        _ if format == Format::Json => print_json(without_paging(found)),
         [] => outln!("no change for any enabled principal"),
         changes => {
             let rows: Vec<_> = changes.iter().flat_map(change_rows).collect();
@@ -193,19 +201,21 @@ pub(super) fn print_preview(format: Format, found: Value) {
 }
 
 /// Returns a row for each action that changes for a principal, the losses first.
-fn change_rows(change: &Value) -> Vec<Vec<Value>> {
-    let mut rows = Vec::new();
-    for kind in ["Loses", "Narrowed", "Changed", "Widened", "Gains"] {
-        for item in items(&change[kind]) {
-            let action = item.as_str().unwrap_or(text(&item["Action"]));
-            let condition = if item["Conditional"] == true { " (conditional)" } else { "" };
-            rows.push(vec![
-                name_of(change),
-                format!("{}{condition}", kind.to_lowercase()).into(),
-                action.into(),
-                change["LastHours"][action].as_str().unwrap_or("-").into(),
-            ]);
-        }
-    }
-    rows
+fn change_rows(change: &AccessChange) -> Vec<Vec<Value>> {
+    let losses = change.loses.iter().map(|it| ("loses", &it.action));
+    let others = [
+        ("narrowed", &change.narrowed),
+        ("changed", &change.changed),
+        ("widened", &change.widened),
+    ];
+    let others = others.into_iter().flat_map(|(kind, all)| all.iter().map(move |it| (kind, it)));
+    let gains = change
+        .gains
+        .iter()
+        .map(|it| (if it.conditional { "gains (conditional)" } else { "gains" }, &it.action));
+    let row = |(kind, action): (&str, &String)| {
+        let last = change.last_hours.get(action).map_or("-", String::as_str);
+        [shown_name(&change.arn), kind, action, last].map(Value::from).into()
+    };
+    losses.chain(others).chain(gains).map(row).collect()
 }

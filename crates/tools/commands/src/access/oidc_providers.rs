@@ -4,16 +4,17 @@ use std::convert::Infallible;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::responses::{CaCertificate, ListedProvider, ProviderKeys};
 use keyward_input::{Input, Kind, encode_certificates};
 use keyward_oidc::KeySet;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, print_list};
-use serde_json::Value;
+use serde_json::json;
 
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::keys::parse_pair;
 
-const ARN: &str = "OpenIDConnectProviderArn";
 const LIST: &str = "OpenIDConnectProviderList";
 
 /// The commands of `keyward oidc-provider`.
@@ -143,31 +144,37 @@ fn read_keys(path: &Path) -> Result<String, Failure> {
     Ok(text.to_owned())
 }
 
-fn with_files(
-    request: Request,
+fn with_files<A: Takes<p::CaCertificates> + Takes<p::KeySet>>(
+    request: Request<A>,
     ca: Option<&Path>,
     keys: Option<&Path>,
-) -> Result<Request, Failure> {
+) -> Result<Request<A>, Failure> {
     Ok(request
-        .optional("CaCertificates", ca.map(read_ca).transpose()?)
-        .optional("KeySet", keys.map(read_keys).transpose()?))
+        .optional(p::CaCertificates, ca.map(read_ca).transpose()?)
+        .optional(p::KeySet, keys.map(read_keys).transpose()?))
 }
 
 impl Change {
-    fn request(&self) -> Result<Request, Failure> {
-        let thumbprints = Request::new("UpdateOpenIDConnectProviderThumbprint");
-        Ok(if let Some(id) = &self.add_client_id {
-            Request::new("AddClientIDToOpenIDConnectProvider").with("ClientID", id)
+    async fn make(&self, actions: &Actions, provider: &Provider) -> Result<(), Failure> {
+        let (thumbprints, done) =
+            (Request::new(calls::UpdateOpenIDConnectProviderThumbprint), "updated");
+        if let Some(id) = &self.add_client_id {
+            let request = Request::new(calls::AddClientIDToOpenIDConnectProvider);
+            provider.change(actions, request.with(p::ClientID, id), done).await
         } else if let Some(id) = &self.remove_client_id {
-            Request::new("RemoveClientIDFromOpenIDConnectProvider").with("ClientID", id)
+            let request = Request::new(calls::RemoveClientIDFromOpenIDConnectProvider);
+            provider.change(actions, request.with(p::ClientID, id), done).await
         } else if self.clear_thumbprints {
-            thumbprints.with("ThumbprintList", "")
+            provider.change(actions, thumbprints.empty(p::ThumbprintList), done).await
         } else if self.clear_keys || self.ca_file.is_some() || self.keys_file.is_some() {
-            let request = Request::new("UpdateOpenIDConnectProviderKeys");
-            with_files(request, self.ca_file.as_deref(), self.keys_file.as_deref())?
+            let request = Request::new(calls::UpdateOpenIDConnectProviderKeys);
+            let request = with_files(request, self.ca_file.as_deref(), self.keys_file.as_deref())?;
+            provider.change(actions, request, done).await
         } else {
-            thumbprints.list("ThumbprintList", &self.thumbprints)
-        })
+            provider
+                .change(actions, thumbprints.list(p::ThumbprintList, &self.thumbprints), done)
+                .await
+        }
     }
 }
 
@@ -177,88 +184,99 @@ impl Provider {
         actions.arn("oidc-provider", name).await
     }
 
-    async fn change(&self, actions: &Actions, request: Request, done: &str) -> Result<(), Failure> {
-        actions.change(request.with(ARN, &self.arn(actions).await?), done).await
+    async fn change(
+        &self,
+        actions: &Actions,
+        request: Request<impl Takes<p::OpenIDConnectProviderArn>>,
+        done: &str,
+    ) -> Result<(), Failure> {
+        actions
+            .change(request.with(p::OpenIDConnectProviderArn, &self.arn(actions).await?), done)
+            .await
     }
 
     async fn show(&self, actions: &Actions) -> Result<(), Failure> {
         let arn = self.arn(actions).await?;
-        let get = |action| actions.call(Request::new(action).with(ARN, &arn));
-        let mut shown = get("GetOpenIDConnectProvider").await?;
-        let mut keys = get("GetOpenIDConnectProviderKeys").await?;
-        shown["Url"] = format!("https://{}", text(&shown["Url"])).into();
-        shown["Arn"] = arn.as_str().into();
-        shown["KeySource"] = match (keys["KeySet"].is_null(), keys["CaCertificates"].is_null()) {
-            (false, _) => "pasted",
-            (_, false) => "fetched, own CA",
+        let request =
+            Request::new(calls::GetOpenIDConnectProvider).with(p::OpenIDConnectProviderArn, &arn);
+        let found = actions.call(request).await?;
+        let request = Request::new(calls::GetOpenIDConnectProviderKeys)
+            .with(p::OpenIDConnectProviderArn, &arn);
+        let ProviderKeys { keys, ca_certificates, key_set, home_region } =
+            actions.call(request).await?;
+        let source = match (&key_set, &ca_certificates) {
+            (Some(_), _) => "pasted",
+            (_, Some(_)) => "fetched, own CA",
             _ => "fetched",
+        };
+        let line = |it: &CaCertificate| {
+            let until = it.expiration_date.as_deref().unwrap_or_default();
+            format!("{}, until {until}, SHA-256 {}", it.subject, it.sha256)
+        };
+        let (tags, authorities) = match actions.format {
+            Format::Json => (json!(found.tags), json!(keys.ca_certificate_list)),
+            Format::Table => (
+                found.tags.iter().map(|tag| format!("{}={}", tag.key, tag.value)).collect(),
+                keys.ca_certificate_list.iter().flatten().map(line).collect(),
+            ),
+        };
+        let mut shown = vec![
+            ("Arn", arn.into()),
+            ("Url", format!("https://{}", found.url).into()),
+            ("HomeRegion", home_region.into()),
+            ("CreateDate", found.create_date.into()),
+            ("ClientIDList", found.client_ids.into()),
+            ("ThumbprintList", found.thumbprint_list.into()),
+            ("Tags", tags),
+            ("KeySource", source.into()),
+            ("KeyIdList", keys.key_id_list.into()),
+            ("CaCertificateList", authorities),
+        ];
+        if actions.format == Format::Json {
+            shown.extend([("KeySet", key_set.into()), ("CaCertificates", ca_certificates.into())]);
         }
-        .into();
-        let mut names = vec!["Arn", "Url", "HomeRegion", "CreateDate", "ClientIDList"];
-        names.extend(["ThumbprintList", "Tags", "KeySource", "KeyIdList", "CaCertificateList"]);
-        for name in ["HomeRegion", "KeyIdList", "CaCertificateList", "KeySet", "CaCertificates"] {
-            shown[name] = keys[name].take();
-        }
-        if actions.format == Format::Table {
-            as_lines(&mut shown["Tags"], |tag| {
-                format!("{}={}", text(&tag["Key"]), text(&tag["Value"]))
-            });
-            as_lines(&mut shown["CaCertificateList"], |one| {
-                let [subject, until, hash] =
-                    ["Subject", "ExpirationDate", "Sha256"].map(|name| text(&one[name]));
-                format!("{subject}, until {until}, SHA-256 {hash}")
-            });
-        } else {
-            names.extend(["KeySet", "CaCertificates"]);
-        }
-        actions.print_object(&shown, &names);
+        actions.print_object(&shown);
         Ok(())
     }
-}
-
-fn as_lines(array: &mut Value, line: impl Fn(&Value) -> String) {
-    *array = items(array).iter().map(line).collect();
 }
 
 impl OidcProviderCommand {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
         match self {
             Self::Create { url, client_ids, thumbprints, ca_file, keys_file, tags } => {
-                let request = Request::new("CreateOpenIDConnectProvider")
-                    .with("Url", &url)
-                    .list("ClientIDList", &client_ids)
-                    .list("ThumbprintList", &thumbprints)
-                    .pairs("Tags", &tags);
+                let request = Request::new(calls::CreateOpenIDConnectProvider)
+                    .with(p::Url, &url)
+                    .list(p::ClientIDList, &client_ids)
+                    .list(p::ThumbprintList, &thumbprints)
+                    .pairs(p::Tags, &tags);
                 let request = with_files(request, ca_file.as_deref(), keys_file.as_deref())?;
                 let created = actions.call(request).await?;
-                let shown = serde_json::json!({"Arn": created[ARN], "Url": url});
-                actions.print_object(&shown, &["Arn", "Url"]);
+                actions.print_object(&[("Arn", created.arn.into()), ("Url", url.into())]);
                 Ok(())
             }
             Self::List => {
-                let all = actions.list(Request::new("ListOpenIDConnectProviders"), LIST).await?;
-                let row = |item: &Value| {
-                    let (_, name) = text(&item["Arn"]).split_once('/').unwrap_or_default();
-                    vec![format!("https://{name}").into(), item["Arn"].clone()]
+                let all = actions.call(Request::new(calls::ListOpenIDConnectProviders)).await?.list;
+                let row = |item: &ListedProvider| {
+                    let (_, name) = item.arn.split_once('/').unwrap_or_default();
+                    vec![format!("https://{name}").into(), json!(item.arn)]
                 };
-                let rows: Vec<_> = items(&all).iter().map(row).collect();
+                let rows: Vec<_> = all.iter().map(row).collect();
                 print_list(actions.format, LIST, &["Url", "Arn"], &rows);
                 Ok(())
             }
             Self::Show(provider) => provider.show(actions).await,
-            Self::Update { provider, change } => {
-                provider.change(actions, change.request()?, "updated").await
-            }
+            Self::Update { provider, change } => change.make(actions, &provider).await,
             Self::Tag { provider, tags } => {
-                let request = Request::new("TagOpenIDConnectProvider").pairs("Tags", &tags);
+                let request = Request::new(calls::TagOpenIDConnectProvider).pairs(p::Tags, &tags);
                 provider.change(actions, request, "tagged").await
             }
             Self::Untag { provider, tags } => {
-                let request = Request::new("UntagOpenIDConnectProvider").list("TagKeys", &tags);
+                let request =
+                    Request::new(calls::UntagOpenIDConnectProvider).list(p::TagKeys, &tags);
                 provider.change(actions, request, "untagged").await
             }
             Self::Delete(provider) => {
-                let request = Request::new("DeleteOpenIDConnectProvider");
+                let request = Request::new(calls::DeleteOpenIDConnectProvider);
                 provider.change(actions, request, "deleted").await
             }
         }

@@ -3,6 +3,9 @@
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
+use keyward_api::actions::Call;
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::responses::IamEntity;
 use keyward_model::limits::POLICY_VERSIONS_MAX;
 use keyward_model::well_known::{FIRST_POLICIES, LATER_POLICIES};
 use keyward_terminal::Failure;
@@ -10,7 +13,7 @@ use keyward_terminal::Failure;
 use super::explain::{LintArgs, SimulateArgs};
 use super::identities::{GROUP, Identity};
 use super::key_access::PreviewArgs;
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::keys::{print_policy, read_policy};
 
 /// The commands of `keyward policy`.
@@ -130,75 +133,111 @@ fn parse_principal(text: &str) -> Result<Identity, &'static str> {
 
 impl PolicyCommand {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
-        let (request, done) = match self {
+        match self {
             Self::Create { name, file, description } => {
-                let request = Request::new("CreatePolicy")
-                    .with("PolicyName", &name)
-                    .with("PolicyDocument", &read_policy(&file)?)
-                    .optional("Description", description);
-                let created = actions.call(request).await?;
-                actions.print_object(&created["Policy"], &["PolicyName", "Arn", "CreateDate"]);
-                return Ok(());
+                let request = Request::new(calls::CreatePolicy)
+                    .with(p::PolicyName, &name)
+                    .with(p::PolicyDocument, &read_policy(&file)?)
+                    .optional(p::Description, description);
+                super::identities::create(actions, "Policy", request).await
             }
             Self::Update { policy, file } => {
                 let (document, arn) = (read_policy(&file)?, policy_arn(actions, &policy).await?);
                 delete_old_versions(actions, &arn, POLICY_VERSIONS_MAX - 1).await?;
-                let request = on_policy("CreatePolicyVersion", &arn)
-                    .with("PolicyDocument", &document)
-                    .with("SetAsDefault", "true");
-                (request, "updated")
+                let request = on_policy(calls::CreatePolicyVersion, &arn)
+                    .with(p::PolicyDocument, &document)
+                    .with(p::SetAsDefault, true);
+                change(actions, request, "updated").await
             }
             Self::List => {
                 let columns = ["PolicyName", "Arn", "DefaultVersionId", "AttachmentCount"];
-                return actions
-                    .print_all(Request::new("ListPolicies"), "Policies", &columns)
-                    .await
-                    .map(drop);
+                let all = actions.all_pages(Request::new(calls::ListPolicies)).await?.policies;
+                let row = |one: IamEntity| {
+                    vec![
+                        one.named.name().into(),
+                        one.arn.into(),
+                        one.default_version_id.into(),
+                        one.attachment_count.into(),
+                    ]
+                };
+                keyward_terminal::output::print_list(
+                    actions.format,
+                    "Policies",
+                    &columns,
+                    &Vec::from_iter(all.into_iter().flatten().map(row)),
+                );
+                Ok(())
             }
-            Self::Show { policy, identity } => return show(actions, &policy, identity).await,
+            Self::Show { policy, identity } => show(actions, &policy, identity).await,
             Self::Delete { policy } => {
                 let arn = policy_arn(actions, &policy).await?;
-                let found = actions.call(on_policy("GetPolicy", &arn)).await?;
+                let found = actions.call(on_policy(calls::GetPolicy, &arn)).await?;
                 // The Region does not delete a policy that is in use, so its versions must stay.
-                let uses = ["AttachmentCount", "PermissionsBoundaryUsageCount"];
-                if uses.iter().all(|count| found["Policy"][count] == 0) {
+                let IamEntity { attachment_count, permissions_boundary_usage_count, .. } =
+                    found.entity();
+                if [attachment_count, permissions_boundary_usage_count] == [Some(0); 2] {
                     delete_old_versions(actions, &arn, 1).await?;
                 }
-                (on_policy("DeletePolicy", &arn), "deleted")
+                change(actions, on_policy(calls::DeletePolicy, &arn), "deleted").await
             }
             Self::Attach(Attachment { policy, identity }) => {
                 let arn = policy_arn(actions, &policy).await?;
-                (identity.request("Attach*Policy").with("PolicyArn", &arn), "attached")
+                change(
+                    actions,
+                    identity.request(calls::AttachUserPolicy).with(p::PolicyArn, &arn),
+                    "attached",
+                )
+                .await
             }
             Self::Detach(Attachment { policy, identity }) => {
                 let arn = policy_arn(actions, &policy).await?;
-                (identity.request("Detach*Policy").with("PolicyArn", &arn), "detached")
+                change(
+                    actions,
+                    identity.request(calls::DetachUserPolicy).with(p::PolicyArn, &arn),
+                    "detached",
+                )
+                .await
             }
             Self::Put { name, identity, file } => {
-                let request = identity.request("Put*Policy").with("PolicyName", &name);
-                (request.with("PolicyDocument", &read_policy(&file)?), "saved")
+                let request = identity.request(calls::PutUserPolicy).with(p::PolicyName, &name);
+                change(actions, request.with(p::PolicyDocument, &read_policy(&file)?), "saved")
+                    .await
             }
             Self::Remove { name, identity } => {
-                (identity.request("Delete*Policy").with("PolicyName", &name), "removed")
+                change(
+                    actions,
+                    identity.request(calls::DeleteUserPolicy).with(p::PolicyName, &name),
+                    "removed",
+                )
+                .await
             }
             Self::SetBoundary { policy, principal } => {
                 let arn = policy_arn(actions, &policy).await?;
-                let request = principal.request("Put*PermissionsBoundary");
-                (request.with("PermissionsBoundary", &arn), "the boundary was set")
+                let request = principal.request(calls::PutUserPermissionsBoundary);
+                change(actions, request.with(p::PermissionsBoundary, &arn), "the boundary was set")
+                    .await
             }
             Self::RemoveBoundary { principal } => {
-                (principal.request("Delete*PermissionsBoundary"), "the boundary was removed")
+                change(
+                    actions,
+                    principal.request(calls::DeleteUserPermissionsBoundary),
+                    "the boundary was removed",
+                )
+                .await
             }
-            Self::Simulate(args) => return args.run(actions).await,
-            Self::Lint(args) => return args.run(actions).await,
-            Self::Preview(args) => return args.run(actions).await,
-        };
-        actions.change(request, &format!("{done}, on every node of this Region")).await
+            Self::Simulate(args) => args.run(actions).await,
+            Self::Lint(args) => args.run(actions).await,
+            Self::Preview(args) => args.run(actions).await,
+        }
     }
 }
 
-fn on_policy(action: &str, arn: &str) -> Request {
-    Request::new(action).with("PolicyArn", arn)
+async fn change(actions: &Actions, request: Request<impl Call>, done: &str) -> Result<(), Failure> {
+    actions.change(request, &format!("{done}, on every node of this Region")).await
+}
+
+fn on_policy<A: Takes<p::PolicyArn>>(action: A, arn: &str) -> Request<A> {
+    Request::new(action).with(p::PolicyArn, arn)
 }
 
 /// Returns the ARN of the built-in policy with this name, or else that of the account's policy. For
@@ -210,7 +249,7 @@ pub(super) async fn policy_arn(actions: &Actions, name: &str) -> Result<String, 
     };
     if LATER_POLICIES.contains(built_in) {
         let own = actions.arn("policy", name).await?;
-        match actions.call(on_policy("GetPolicy", &own)).await {
+        match actions.call(on_policy(calls::GetPolicy, &own)).await {
             Err(failure)
                 if matches!(
                     failure.code(),
@@ -224,28 +263,28 @@ pub(super) async fn policy_arn(actions: &Actions, name: &str) -> Result<String, 
 
 async fn show(actions: &Actions, policy: &str, identity: Option<Identity>) -> Result<(), Failure> {
     let document = if let Some(identity) = identity {
-        let request = identity.request("Get*Policy").with("PolicyName", policy);
-        actions.call(request).await?["PolicyDocument"].take()
+        let request = identity.request(calls::GetUserPolicy).with(p::PolicyName, policy);
+        actions.call(request).await?.policy_document
     } else {
         let arn = policy_arn(actions, policy).await?;
-        let found = actions.call(on_policy("GetPolicy", &arn)).await?;
-        let request = on_policy("GetPolicyVersion", &arn)
-            .with("VersionId", text(&found["Policy"]["DefaultVersionId"]));
-        actions.call(request).await?["PolicyVersion"]["Document"].take()
+        let found = actions.call(on_policy(calls::GetPolicy, &arn)).await?;
+        let request = on_policy(calls::GetPolicyVersion, &arn)
+            .optional(p::VersionId, found.entity().default_version_id);
+        actions.call(request).await?.policy_version.document.unwrap_or_default()
     };
-    print_policy(text(&document));
+    print_policy(&document);
     Ok(())
 }
 
 /// Deletes the oldest versions other than the default one, until at most `kept` versions are left.
 async fn delete_old_versions(actions: &Actions, arn: &str, kept: usize) -> Result<(), Failure> {
-    let versions = actions.list(on_policy("ListPolicyVersions", arn), "Versions").await?;
-    let unused = items(&versions).iter().filter(|version| version["IsDefaultVersion"] != true);
-    let mut ids: Vec<&str> = unused.map(|version| text(&version["VersionId"])).collect();
+    let versions = actions.all_pages(on_policy(calls::ListPolicyVersions, arn)).await?.versions;
+    let unused = versions.iter().filter(|version| !version.is_default_version);
+    let mut ids: Vec<&str> = unused.map(|version| version.version_id.as_str()).collect();
     ids.sort_by_key(|id| (id.len(), *id));
-    ids.truncate(items(&versions).len().saturating_sub(kept));
+    ids.truncate(versions.len().saturating_sub(kept));
     for id in ids {
-        actions.call(on_policy("DeletePolicyVersion", arn).with("VersionId", id)).await?;
+        actions.call(on_policy(calls::DeletePolicyVersion, arn).with(p::VersionId, id)).await?;
     }
     Ok(())
 }

@@ -1,34 +1,34 @@
 //! What an approver sees of a new key policy, before the request itself.
 
-use keyward_client::Retry;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::request_review::Warning;
+use keyward_api::responses::{OpenRequest, Preview};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_list};
 use keyward_terminal::{ConnectArgs, Failure};
+use serde::Serialize;
 use serde_json::{Value, json};
 
 use super::key_access::{all_rows, print_preview};
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::diff::{Line, compare};
 
 /// The Region shows the present policy to an approver. Others need the permission to read it.
 async fn present_policy(
     connect: &ConnectArgs,
-    approval: &Value,
+    approval: &OpenRequest,
     key: &str,
 ) -> Result<String, Failure> {
-    if let Some(policy) = approval["PresentPolicy"].as_str() {
+    if let Some(policy) = approval.present_policy.as_deref() {
         return Ok(policy.to_owned());
     }
     let request = v1::GetKeyPolicyRequest { key_id: key.to_owned(), policy_name: None };
     let client = connect.client()?;
-    Ok(client
-        .key(Retry::Safe, request, |mut c, r| async move { c.get_key_policy(r).await })
-        .await?
-        .policy)
+    Ok(client.call(request).await?.policy)
 }
 
 /// Compares both policies in one layout, so that no change hides in a long line.
-pub(super) fn changed_lines(present: &str, policy: &str) -> Value {
+pub(super) fn changed_lines(present: &str, policy: &str) -> Vec<String> {
     let laid_out = |text: &str| {
         serde_json::from_str::<Value>(text).map_or_else(|_| text.to_owned(), |it| format!("{it:#}"))
     };
@@ -48,48 +48,56 @@ pub(super) fn changed_lines(present: &str, policy: &str) -> Value {
 pub(super) async fn fetch(
     connect: &ConnectArgs,
     actions: &Actions,
-    approval: &Value,
+    approval: &OpenRequest,
     key: &str,
     policy: &str,
-) -> Value {
-    let about = |action| Request::new(action).with("PolicyDocument", policy);
-    let (mut review, mut missing) = (json!({}), Vec::new());
-    let present = present_policy(connect, approval, key).await;
-    for (name, part) in [
-        ("Lines", present.map(|present| changed_lines(&present, policy))),
-        ("Warnings", actions.list(about("LintPolicies"), "Warnings").await),
-        (
-            "Preview",
-            all_rows(actions, about("PreviewKeyPolicy").with("KeyId", key), "Changes").await,
-        ),
-    ] {
-        review[name] =
-            part.map_err(|why| missing.push(format!("{name}: {why}"))).unwrap_or_default();
+) -> Review {
+    let mut not_shown = Vec::new();
+    let mut missing = |name: &str, why: Failure| not_shown.push(format!("{name}: {why}"));
+    let present = present_policy(connect, approval, key).await.map_err(|why| missing("Lines", why));
+    let request = Request::new(calls::LintPolicies).with(p::PolicyDocument, policy);
+    let linted = actions.all_pages(request).await.map_err(|why| missing("Warnings", why));
+    let request =
+        Request::new(calls::PreviewKeyPolicy).with(p::PolicyDocument, policy).with(p::KeyId, key);
+    let mut preview = all_rows(actions, request).await.map_err(|why| missing("Preview", why)).ok();
+    if let Some(preview) = &mut preview {
+        super::key_access::warn_of_hidden_usage(preview.usage_hidden);
+        // The approver does not put the policy.
+        preview.locks_out_caller = None;
+        preview.changes.sort_by_key(|change| change.gains.is_empty());
     }
-    // That would concern the approver. PutKeyPolicy itself refuses a policy that locks out its caller.
-    if let Some(locks_out) = review.pointer_mut("/Preview/LocksOutCaller") {
-        locks_out.take();
-    }
-    if let Some(Value::Array(changes)) = review.pointer_mut("/Preview/Changes") {
-        changes.sort_by_key(|change| items(&change["Gains"]).is_empty());
-    }
-    review["NotShown"] = missing.into();
-    review
+    let lines = present.ok().map(|present| changed_lines(&present, policy));
+    Review { lines, warnings: linted.ok().map(|it| it.warnings), preview, not_shown }
 }
 
-pub(super) fn print(review: &Value) {
-    for why in items(&review["NotShown"]) {
-        outln!("NOT SHOWN. {}\n", text(why).replace(char::is_control, " "));
+/// A part is `None` if `not_shown` says why.
+#[derive(Default, Serialize)]
+#[serde(rename_all = "PascalCase")]
+pub(super) struct Review {
+    pub lines: Option<Vec<String>>,
+    pub warnings: Option<Vec<Warning>>,
+    #[serde(serialize_with = "whole")]
+    pub preview: Option<Preview>,
+    pub not_shown: Vec<String>,
+}
+
+fn whole<S: serde::Serializer>(preview: &Option<Preview>, to: S) -> Result<S::Ok, S::Error> {
+    super::key_access::without_paging(preview).serialize(to)
+}
+
+pub(super) fn print(review: &Review) {
+    for why in &review.not_shown {
+        outln!("NOT SHOWN. {}\n", why.replace(char::is_control, " "));
     }
-    if let Some(lines) = review["Lines"].as_array() {
-        outln!("What changes:\n{}\n", Vec::from_iter(lines.iter().map(text)).join("\n"));
+    if let Some(lines) = &review.lines {
+        outln!("What changes:\n{}\n", lines.join("\n"));
     }
-    if let Some(warnings) = review["Warnings"].as_array() {
-        let rows = warnings.iter().map(|one| vec![one["Rule"].clone(), one["Message"].clone()]);
+    if let Some(warnings) = &review.warnings {
+        let rows = warnings.iter().map(|one| vec![json!(one.rule), json!(one.message)]);
         print_list(Format::Table, "", &["Warning", "Message"], &Vec::from_iter(rows));
     }
-    if !review["Preview"].is_null() {
+    if let Some(preview) = &review.preview {
         outln!("\nWho gains and who loses:");
-        print_preview(Format::Table, review["Preview"].clone());
+        print_preview(Format::Table, preview);
     }
 }

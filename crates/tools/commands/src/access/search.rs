@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 
 use clap::Args;
 use clap::builder::PossibleValuesParser;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{FoundIdentity, FoundKey, Searched};
 use keyward_model::{AccountId, KeyState, Timestamp};
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
 use keyward_terminal::{ConnectArgs, Failure};
@@ -11,7 +13,7 @@ use keyward_usage::time_text;
 use serde_json::Value;
 
 use super::key_access::all_rows;
-use super::{Actions, Request, items, text};
+use super::{Actions, Request};
 use crate::usage::parse_time;
 
 #[derive(Args)]
@@ -46,18 +48,36 @@ pub struct KeySearchArgs {
 
 impl KeySearchArgs {
     pub(crate) async fn run(&self, connect: &ConnectArgs) -> Result<(), Failure> {
-        let request = Request::new("SearchKeys")
-            .optional("Text", self.text.as_ref().filter(|text| !text.is_empty()))
+        let request = Request::new(calls::SearchKeys)
+            .optional(p::Text, self.text.as_ref().filter(|text| !text.is_empty()))
             .tag_filter(self.tag.as_deref())
-            .optional("KeyState", self.state.as_ref())
-            .optional("UsedSince", self.used_since.map(time_text))
-            .optional("UnusedSince", self.unused_since.map(time_text))
-            .optional("KeyId", self.key_id.as_ref());
+            .optional(p::KeyState, self.state.as_ref())
+            .optional(p::UsedSince, self.used_since.map(time_text))
+            .optional(p::UnusedSince, self.unused_since.map(time_text))
+            .optional(p::KeyId, self.key_id.as_ref());
         let actions = Actions::as_operator(connect, self.account)?;
-        let found = all_rows(&actions, request, "Keys").await?;
-        let columns =
-            ["KeyId", "Account", "Aliases", "KeyState", "LastUsed", "Tags", "Description"];
-        print(actions.format, found, "Keys", &columns, key_cell);
+        let found = all_rows(&actions, request).await?;
+        print(
+            actions.format,
+            &found,
+            found.keys.iter().map(|key| &key.hidden),
+            |one| {
+                key_cells(
+                    one,
+                    members!(
+                        one,
+                        key_id,
+                        account,
+                        aliases,
+                        key_state,
+                        last_used,
+                        tags,
+                        description
+                    ),
+                )
+            },
+            &found.keys,
+        );
         Ok(())
     }
 }
@@ -85,92 +105,90 @@ pub struct PrincipalSearchArgs {
 
 impl PrincipalSearchArgs {
     pub(crate) async fn run(&self, connect: &ConnectArgs) -> Result<(), Failure> {
-        let request = Request::new("SearchIdentities")
-            .optional("Text", self.text.as_ref().filter(|text| !text.is_empty()))
-            .optional("IdentityKind", self.kind.as_ref())
-            .optional("Principal", self.principal.as_ref());
+        let request = Request::new(calls::SearchIdentities)
+            .optional(p::Text, self.text.as_ref().filter(|text| !text.is_empty()))
+            .optional(p::IdentityKind, self.kind.as_ref())
+            .optional(p::Principal, self.principal.as_ref());
         let actions = Actions::as_operator(connect, self.account)?;
-        let found = all_rows(&actions, request, "Identities").await?;
-        let all = items(&found["Identities"]);
+        let found = all_rows(&actions, request).await?;
+        let all = found.identities.as_slice();
         if self.principal.is_some() && actions.format == Format::Table && !all.is_empty() {
             for (index, one) in all.iter().enumerate() {
                 if index > 0 {
                     outln!("");
                 }
-                actions.print_object(one, &DETAILS);
+                actions.print_object(&members!(
+                    one,
+                    arn,
+                    kind,
+                    enabled,
+                    creation_date,
+                    description,
+                    home_region,
+                    certificate_expiry,
+                    attached_policies,
+                    inline_policies,
+                    groups,
+                    permissions_boundary,
+                    tags,
+                    hidden
+                ));
             }
             return Ok(());
         }
-        let mut columns = vec!["Arn", "Kind", "Enabled", "CreationDate"];
-        if all.iter().any(|one| !one["HomeRegion"].is_null()) {
-            columns.extend(["HomeRegion", "CertificateExpiry"]);
-        }
-        print(actions.format, found, "Identities", &columns, |one, column| match &one[column] {
-            Value::Null if column == "Enabled" => "?".into(),
-            value => value.clone(),
-        });
+        let has_homes = all.iter().any(|one| one.home_region.is_some());
+        let cells = |one: &FoundIdentity| {
+            let [arn, kind, (name, _), date] = members!(one, arn, kind, enabled, creation_date);
+            let mut cells =
+                vec![arn, kind, (name, one.enabled.map_or("?".into(), Value::from)), date];
+            cells.extend(
+                members!(one, home_region, certificate_expiry).into_iter().filter(|_| has_homes),
+            );
+            cells
+        };
+        print(actions.format, &found, all.iter().map(|one| &one.hidden), cells, all);
         Ok(())
     }
 }
 
-fn key_cell(key: &Value, column: &str) -> Value {
-    match &key[column] {
-        Value::Null if column == "LastUsed" && !is_hidden(key, "kms:GetKeyLastUsage") => {
-            "never".into()
-        }
-        Value::Null => "?".into(),
-        value => value.clone(),
-    }
+fn key_cells<const N: usize>(
+    key: &FoundKey,
+    members: [(String, Value); N],
+) -> Vec<(String, Value)> {
+    let sees_use = key.hidden.iter().all(|one| one != "kms:GetKeyLastUsage");
+    let cell = |(name, value)| match value {
+        Value::Null if sees_use && name == "LastUsed" => (name, "never".into()),
+        Value::Null => (name, "?".into()),
+        value => (name, value),
+    };
+    members.map(cell).into()
 }
 
 /// `keyward key list --long`.
 pub async fn list_keys(connect: &ConnectArgs) -> Result<(), Failure> {
-    let found =
-        all_rows(&Actions::as_principal(connect)?, Request::new("SearchKeys"), "Keys").await?;
-    print(
-        connect.output,
-        found,
-        "Keys",
-        &["KeyId", "Aliases", "KeyState", "KeySpec", "LastUsed"],
-        key_cell,
-    );
+    let found = all_rows(&Actions::as_principal(connect)?, Request::new(calls::SearchKeys)).await?;
+    let cells = |one: &FoundKey| {
+        key_cells(one, members!(one, key_id, aliases, key_state, key_spec, last_used))
+    };
+    print(connect.output, &found, found.keys.iter().map(|key| &key.hidden), cells, &found.keys);
     Ok(())
 }
 
-const DETAILS: [&str; 13] = [
-    "Arn",
-    "Kind",
-    "Enabled",
-    "CreationDate",
-    "Description",
-    "HomeRegion",
-    "CertificateExpiry",
-    "AttachedPolicies",
-    "InlinePolicies",
-    "Groups",
-    "PermissionsBoundary",
-    "Tags",
-    "Hidden",
-];
-
-fn is_hidden(row: &Value, permission: &str) -> bool {
-    items(&row["Hidden"]).iter().any(|one| one == permission)
-}
-
-fn print(
+fn print<'a, Row: Default>(
     format: Format,
-    found: Value,
-    list: &str,
-    columns: &[&str],
-    cell: impl Fn(&Value, &str) -> Value,
+    found: &impl Searched,
+    hidden: impl Iterator<Item = &'a Vec<String>>,
+    cells: impl Fn(&Row) -> Vec<(String, Value)>,
+    all: &[Row],
 ) {
     if format == Format::Json {
-        return print_json(found);
+        return print_json(super::key_access::without_paging(found));
     }
-    let all = items(&found[list]);
-    let row = |one| columns.iter().map(|column| cell(one, column)).collect();
-    print_list(format, list, columns, &Vec::from_iter(all.iter().map(row)));
-    let missing: BTreeSet<_> = all.iter().flat_map(|one| items(&one["Hidden"])).map(text).collect();
+    let (head, row) =
+        (cells(&Row::default()), |one| cells(one).into_iter().map(|(_, value)| value).collect());
+    let columns = Vec::from_iter(head.iter().map(|(name, _)| name.as_str()));
+    print_list(format, "", &columns, &Vec::from_iter(all.iter().map(row)));
+    let missing: BTreeSet<_> = hidden.flatten().map(String::as_str).collect();
     if !missing.is_empty() {
         errln!("warning: some fields are hidden: they need {}", Vec::from_iter(missing).join(", "));
     }

@@ -1,14 +1,15 @@
 //! `keyward service`: registers service principals, and limits their sessions.
 
 use clap::{Args, Subcommand};
-use keyward_client::Retry;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::ScopeOfService;
 use keyward_model::{ErrorCode, PrincipalArn, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{check_secret_output, errln, print_list};
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Actions, Request, items};
+use super::{Actions, Request};
 use crate::{access_keys, principals};
 
 /// The commands of `keyward service`.
@@ -59,24 +60,25 @@ pub struct Scope {
 }
 
 impl Scope {
-    fn request(&self, arn: &str) -> Request {
-        Request::new("SetServiceScope")
-            .with("Principal", arn)
-            .list("Operations", &self.operations)
-            .optional("ContextName", self.context_name.as_ref())
-            .optional("Unrestricted", self.unrestricted.then_some(true))
+    fn request(&self, arn: &str) -> Request<calls::SetServiceScope> {
+        Request::new(calls::SetServiceScope)
+            .with(p::Principal, arn)
+            .list(p::Operations, &self.operations)
+            .optional(p::ContextName, self.context_name.as_ref())
+            .optional(p::Unrestricted, self.unrestricted.then_some(true))
     }
 
     /// Returns whether an item of ListServiceScopes has these limits.
-    fn is_in_force(&self, listed: &Value) -> bool {
+    fn is_in_force(&self, listed: Option<&ScopeOfService>) -> bool {
+        let Some(listed) = listed else { return false };
         let mut operations = self.operations.clone();
         operations.sort();
         operations.dedup();
-        listed["Unrestricted"] == self.unrestricted
-            && listed["ContextName"] == json!(self.context_name)
+        listed.unrestricted == self.unrestricted
+            && listed.context_name == self.context_name
             && match operations.is_empty() {
-                true => listed["HasDefaultOperations"] == !self.unrestricted,
-                false => listed["Operations"] == json!(operations),
+                true => listed.has_default_operations != self.unrestricted,
+                false => listed.operations == Some(operations),
             }
     }
 }
@@ -115,25 +117,27 @@ impl ServiceCommand {
 }
 
 /// Returns the limits of this Region's services, and then of the linked Regions' services.
-async fn scopes(actions: &Actions) -> Result<Value, Failure> {
-    match actions.list(Request::new("ListServiceScopes"), "Services").await {
+async fn scopes(actions: &Actions) -> Result<Vec<ScopeOfService>, Failure> {
+    match actions.all_pages(Request::new(calls::ListServiceScopes)).await {
         // An earlier release has neither the action nor limits.
-        Err(error) if error.code() == Some(ErrorCode::ValidationException.name()) => {
-            Ok(Value::Null)
-        }
-        result => result,
+        Err(error) if error.code() == Some(ErrorCode::ValidationException.name()) => Ok(Vec::new()),
+        result => Ok(result?.services),
     }
 }
 
-fn scope_of<'a>(scopes: &'a Value, arn: &str) -> &'a Value {
-    items(scopes).iter().find(|scope| scope["Arn"] == arn).unwrap_or(&Value::Null)
+fn scope_of<'a>(scopes: &'a [ScopeOfService], arn: &str) -> Option<&'a ScopeOfService> {
+    scopes.iter().find(|scope| scope.arn == arn)
 }
 
-fn warn(arn: &str, scope: &Value) {
+fn warn(arn: &str, scope: Option<&ScopeOfService>) {
     let name = arn.trim_start_matches(SERVICE_ARN_PREFIX);
-    let risk = match (&scope["Operations"], &scope["ContextName"]) {
-        (Value::Null, _) => "can do all that its callers may do in KMS, and create lasting grants",
-        (_, Value::Null) => "can use its callers' keys on data that is not its own",
+    let risk = match scope {
+        None | Some(ScopeOfService { operations: None, .. }) => {
+            "can do all that its callers may do in KMS, and create lasting grants"
+        }
+        Some(ScopeOfService { context_name: None, .. }) => {
+            "can use its callers' keys on data that is not its own"
+        }
         _ => return,
     };
     let options = match name {
@@ -151,14 +155,14 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for principal in &known {
         let Some(name) = principal.arn.strip_prefix(SERVICE_ARN_PREFIX) else { continue };
-        let is_its = |scope: &&Value| {
-            scope["Arn"] == principal.arn && scope["HomeRegion"] == json!(principal.home_region)
+        let is_its = |scope: &&ScopeOfService| {
+            scope.arn == principal.arn && scope.home_region == principal.home_region
         };
-        let scope = items(&scopes).iter().find(is_its).unwrap_or(&Value::Null);
-        let operations = match &scope["Operations"] {
-            Value::Null => "all".to_owned(),
-            _ if scope["HasDefaultOperations"] == true => "default".to_owned(),
-            names => items(names).iter().map(super::text).collect::<Vec<_>>().join(","),
+        let scope = scopes.iter().find(is_its);
+        let operations = match scope.and_then(|it| it.operations.as_ref()) {
+            None => "all".to_owned(),
+            _ if scope.is_some_and(|it| it.has_default_operations) => "default".to_owned(),
+            Some(names) => names.join(","),
         };
         rows.push(vec![
             json!(name),
@@ -166,7 +170,7 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
             json!(if principal.disabled { "disabled" } else { "enabled" }),
             json!(principal.home_region),
             json!(operations),
-            scope["ContextName"].clone(),
+            json!(scope.and_then(|it| it.context_name.as_ref())),
         ]);
         if !principal.disabled {
             warn(&principal.arn, scope);
@@ -194,13 +198,7 @@ async fn register(actions: &Actions, arn: &str, scope: &Scope) -> Result<(), Fai
             kinds: vec!["service".to_owned()],
             ..Default::default()
         };
-        client
-            .operator(
-                Retry::IfUnsent,
-                request,
-                |mut c, r| async move { c.create_principal(r).await },
-            )
-            .await?;
+        client.call(request).await?;
     } else if !access_keys::all_access_keys(client, Some(arn.to_owned())).await?.is_empty() {
         return Err(Failure::new("the service is already registered").next(format!(
             "for another access key: keyward access-key create {arn}; for other limits: keyward \

@@ -1,54 +1,15 @@
 //! The events of one account from all nodes, in the order of their times.
 
-use std::collections::VecDeque;
-
-use keyward_client::{CallError, Client};
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::EventPage;
+use keyward_client::{Client, DetailedError};
 use keyward_model::NodeId;
-use keyward_terminal::Failure;
 use keyward_usage::{Gap, GapKind};
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 
 use crate::access::{Request, text};
 
 const PAGE_EVENTS: usize = 1000;
-
-/// Why a search or a review has no result.
-pub enum FetchError {
-    Call(CallError),
-    Unreadable,
-}
-
-impl From<FetchError> for Failure {
-    fn from(error: FetchError) -> Self {
-        match error {
-            FetchError::Call(error) => error.into(),
-            FetchError::Unreadable => {
-                Self::new("cannot read the node's response: use the node's version of keyward")
-            }
-        }
-    }
-}
-
-pub(super) async fn fetch<T: DeserializeOwned>(
-    client: &Client,
-    request: Request,
-) -> Result<T, FetchError> {
-    let (action, parameters) = request.into_parts();
-    let json = Box::pin(client.call_action(&action, parameters)).await.map_err(FetchError::Call)?;
-    serde_json::from_str(&json).map_err(|_| FetchError::Unreadable)
-}
-
-#[derive(Deserialize)]
-#[serde(rename_all = "PascalCase")]
-struct Page {
-    node_id: NodeId,
-    nodes: Vec<NodeId>,
-    events: VecDeque<String>,
-    marker: Option<String>,
-    not_covered: Vec<Gap>,
-}
 
 fn time_of(event: &str) -> (String, Option<u64>) {
     let event: Value = serde_json::from_str(event).unwrap_or_default();
@@ -61,26 +22,31 @@ fn time_of(event: &str) -> (String, Option<u64>) {
 /// A search in progress.
 pub struct AccountEvents<'a> {
     client: &'a Client,
-    request: Request,
+    request: Request<calls::LookupEvents>,
     is_newest_first: bool,
     left: usize,
     /// The present page of each node.
-    pages: Vec<Page>,
+    pages: Vec<EventPage>,
     /// What the search could not cover so far.
     pub gaps: Vec<Gap>,
 }
 
 impl<'a> AccountEvents<'a> {
     /// `request` is a LookupEvents with its filters. The search ends after `limit` events.
-    pub fn new(client: &'a Client, request: Request, is_newest_first: bool, limit: usize) -> Self {
+    pub fn new(
+        client: &'a Client,
+        request: Request<calls::LookupEvents>,
+        is_newest_first: bool,
+        limit: usize,
+    ) -> Self {
         let request = request
-            .optional("NewestFirst", is_newest_first.then_some(true))
-            .optional("MaxItems", Some(limit.min(PAGE_EVENTS)));
+            .optional(p::NewestFirst, is_newest_first.then_some(true))
+            .optional(p::MaxItems, Some(limit.min(PAGE_EVENTS)));
         Self { client, request, is_newest_first, left: limit, pages: Vec::new(), gaps: Vec::new() }
     }
 
     /// Returns the next event, as JSON in CloudTrail's shape.
-    pub async fn next(&mut self) -> Result<Option<String>, FetchError> {
+    pub async fn next(&mut self) -> Result<Option<String>, DetailedError> {
         let Some(left) = self.left.checked_sub(1) else { return Ok(None) };
         self.left = left;
         if self.pages.is_empty() {
@@ -93,7 +59,7 @@ impl<'a> AccountEvents<'a> {
             self.pages.sort_by_key(|page| page.node_id);
         }
         for at in 0..self.pages.len() {
-            while let Page { events, marker: Some(marker), node_id, .. } = &self.pages[at]
+            while let EventPage { events, marker: Some(marker), node_id, .. } = &self.pages[at]
                 && events.is_empty()
             {
                 let (node, marker) = (*node_id, marker.clone());
@@ -115,9 +81,9 @@ impl<'a> AccountEvents<'a> {
         &mut self,
         node: Option<NodeId>,
         marker: Option<String>,
-    ) -> Result<Page, FetchError> {
-        let request = self.request.clone().optional("NodeId", node).optional("Marker", marker);
-        let mut page: Page = fetch(self.client, request).await?;
+    ) -> Result<EventPage, DetailedError> {
+        let request = self.request.clone().optional(p::NodeId, node).optional(p::Marker, marker);
+        let mut page = self.client.act(request).await?;
         for gap in page.not_covered.drain(..) {
             if self.gaps.iter().all(|known| known.message != gap.message) {
                 self.gaps.push(gap);

@@ -1,6 +1,7 @@
 //! `keyward audit events`: the events of one account, from all nodes.
 
 use clap::Args;
+use keyward_api::actions::{calls, parameters as p};
 use keyward_model::AccountId;
 use keyward_terminal::output::{Format, errln, print_line};
 use keyward_terminal::{ConnectArgs, Failure, with_spinner};
@@ -35,15 +36,15 @@ pub async fn events(connect: &ConnectArgs, args: EventsArgs) -> Result<(), Failu
     let format = matching.printer(connect.output).format;
     let request = args
         .range
-        .add_to(Request::new("LookupEvents"))?
-        .optional("Principal", matching.principal)
-        .optional("Issuer", matching.issuer)
-        .optional("Subject", matching.subject)
-        .optional("KeyId", matching.key_id)
-        .optional("EventName", matching.event.as_deref().map(event_name))
-        .optional("ErrorCode", matching.error)
-        .optional("Outcome", matching.outcome.map(|outcome| outcome.name()))
-        .optional("Account", args.account);
+        .add_to(Request::new(calls::LookupEvents))?
+        .optional(p::Principal, matching.principal)
+        .optional(p::Issuer, matching.issuer)
+        .optional(p::Subject, matching.subject)
+        .optional(p::KeyId, matching.key_id)
+        .optional(p::EventName, matching.event.as_deref().map(event_name))
+        .optional(p::ErrorCode, matching.error)
+        .optional(p::Outcome, matching.outcome.map(|outcome| outcome.name()))
+        .optional(p::Account, args.account);
     let client = connect.operator_or_caller()?;
     let mut search = AccountEvents::new(&client, request, args.newest, limit);
     let mut printed = 0;

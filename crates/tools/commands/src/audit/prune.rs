@@ -1,7 +1,6 @@
 //! `keyward audit prune`: frees the disks that audit trails have filled.
 
 use clap::Args;
-use keyward_client::Retry;
 use keyward_model::NodeId;
 use keyward_proto::v1;
 use keyward_terminal::output::{errln, print_list};
@@ -29,9 +28,7 @@ pub async fn prune(connect: &ConnectArgs, args: PruneArgs) -> Result<(), Failure
     let (mut rows, mut failures) = (Vec::new(), Vec::new());
     for node_id in RegionHeads::fetch(&client).await?.select(&node) {
         let request = v1::PruneAuditTrailRequest { node_id, keep_days, without_backup };
-        let pruned = client.audit(Retry::IfUnsent, request, |mut c, r| async move {
-            c.prune_audit_trail(r).await
-        });
+        let pruned = client.call(request);
         match pruned.await.map(|response| response.removed_records) {
             Ok(Some(0)) => failures.push(
                 Failure::new(format!(

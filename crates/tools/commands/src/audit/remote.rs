@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use keyward_audit::{
     ChainHead, CommittedHeads, Filter, Order, RecordedToken, TokenFilter, Verification,
 };
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Region, Timestamp};
 use keyward_proto::v1;
@@ -33,9 +33,7 @@ pub struct RegionHeads {
 impl RegionHeads {
     pub async fn fetch(client: &Client) -> Result<Self, Failure> {
         let request = v1::GetAuditHeadsRequest {};
-        let response = client
-            .audit(Retry::Safe, request, |mut c, r| async move { c.get_audit_heads(r).await })
-            .await?;
+        let response = client.call(request).await?;
         Self::of(response)
     }
 
@@ -89,9 +87,7 @@ pub async fn verify_further(
     previous: &mut Option<String>,
 ) -> Result<Verification, Failure> {
     let request = v1::VerifyAuditTrailRequest { node_id: node, previous: previous.clone() };
-    let response = client
-        .audit(Retry::Safe, request, |mut c, r| async move { c.verify_audit_trail(r).await })
-        .await?;
+    let response = client.call(request).await?;
     serde_json::from_str(previous.insert(response.json)).map_err(Failure::from_error)
 }
 
@@ -142,9 +138,7 @@ impl NodeRecords {
         while self.page.is_empty()
             && let Some(request) = self.next.take()
         {
-            let call = client.audit(Retry::Safe, request.clone(), |mut c, r| async move {
-                c.query_audit_trail(r).await
-            });
+            let call = client.call(request.clone());
             match call.await {
                 Ok(response) => {
                     self.page = response.records.into();

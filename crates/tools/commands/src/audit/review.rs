@@ -6,18 +6,18 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use clap::Args;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{Places, ReviewPage, ReviewedKey, SetId};
 use keyward_client::Client;
+use keyward_client::DetailedError;
 use keyward_model::{AccountId, NodeId};
 use keyward_terminal::output::{Format, errln, print_fields, print_json};
 use keyward_terminal::{ConnectArgs, Failure, status_line};
-use keyward_usage::Gap;
-use keyward_usage::review::{Places, ReviewPage, ReviewedKey, SetId};
-use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde::Serialize;
+use serde_json::json;
 
-use super::account_events::{FetchError, fetch};
 use super::{TimeRange, parse_time};
-use crate::access::{Request, items, text};
+use crate::access::Request;
 use crate::save::Destinations;
 
 /// The options of `keyward audit review`.
@@ -56,52 +56,53 @@ pub struct Review {
 impl Review {
     /// Reads all pages of a request of ReviewAccess, and verifies the trails. `progress` hears of each step,
     /// with the number of keys so far, and can end the review.
-    pub async fn fetch<E: From<FetchError>>(
+    pub async fn fetch<E: From<DetailedError> + From<Failure>>(
         client: &Client,
-        mut request: Request,
+        mut request: Request<calls::ReviewAccess>,
         progress: &mut (dyn FnMut(usize, String) -> Result<(), E> + Send),
     ) -> Result<Self, E> {
         let (mut review, mut sets) = (Self::default(), Places::default());
         loop {
-            let page: Value = fetch(client, request.clone()).await?;
-            review.add(&page, &mut sets).ok_or(FetchError::Unreadable)?;
+            let mut page = client.act(request.clone()).await?;
+            let marker = page.marker.take();
+            review.add(page, &mut sets).ok_or_else(|| {
+                Failure::new("cannot read the node's response: use the node's version of keyward")
+            })?;
             progress(review.keys.len(), format!("{} keys are reviewed", review.keys.len()))?;
-            let Some(marker) = page["Marker"].as_str() else { break };
+            let Some(marker) = marker else { break };
             // All pages get the period of the first.
             request = request
-                .with("Marker", marker)
-                .with("Since", &review.since)
-                .with("Until", &review.until);
+                .with(p::Marker, marker)
+                .with(p::Since, &review.since)
+                .with(p::Until, &review.until);
         }
         review.sets = sets.into_list();
         let [since, until] = [&review.since, &review.until].map(|time| parse_time(time).ok());
-        let mut request = Request::new("VerifyTrail");
+        let mut request = Request::new(calls::VerifyTrail);
         loop {
-            let step: Value = fetch(client, request).await?;
-            let node = step["NodeId"].as_u64().ok_or(FetchError::Unreadable)?;
+            let step = client.act(request).await?;
+            let node = step.node_id;
             progress(review.keys.len(), format!("verifying the audit trail of node {node}"))?;
-            review.trails.insert(node, text(&step["Status"]).to_owned());
-            let gaps = Vec::<Gap>::deserialize(&step["NotCovered"]);
-            let gaps = gaps.map_err(|_| FetchError::Unreadable)?.into_iter();
+            review.trails.insert(node, step.status.to_owned());
+            let gaps = step.not_covered.into_iter();
             review
                 .not_covered
                 .extend(gaps.filter(|gap| gap.overlaps(since, until)).map(|gap| gap.message));
-            let is_running = step["Status"] == "running";
-            let mut nodes = items(&step["Nodes"]).iter().filter_map(Value::as_u64);
+            let is_running = step.status == "running";
+            let mut nodes = step.nodes.into_iter();
             let next = is_running
                 .then_some(node)
                 .or(nodes.find(|other| !review.trails.contains_key(other)));
             if next.is_none() {
                 return Ok(review);
             }
-            request = Request::new("VerifyTrail")
-                .optional("NodeId", next)
-                .optional("Continue", Some(is_running));
+            request = Request::new(calls::VerifyTrail)
+                .optional(p::NodeId, next)
+                .optional(p::Continue, Some(is_running));
         }
     }
 
-    fn add(&mut self, response: &Value, sets: &mut Places<BTreeSet<String>>) -> Option<()> {
-        let mut page = ReviewPage::deserialize(response).ok()?;
+    fn add(&mut self, mut page: ReviewPage, sets: &mut Places<BTreeSet<String>>) -> Option<()> {
         let names = |set: &Vec<usize>| {
             set.iter().map(|at| page.names.get(*at).cloned()).collect::<Option<_>>()
         };
@@ -118,11 +119,9 @@ impl Review {
         }
         self.keys.append(&mut page.keys);
         self.assumable_by.append(&mut page.assumable_by);
-        self.not_covered
-            .extend(items(&response["NotCovered"]).iter().map(|gap| text(gap).to_owned()));
+        self.not_covered.extend(page.not_covered);
         [self.account, self.region, self.since, self.until, self.not_included] =
-            ["Account", "Region", "Since", "Until", "NotIncluded"]
-                .map(|name| text(&response[name]).to_owned());
+            [page.account, page.region, page.since, page.until, page.not_included];
         Some(())
     }
 
@@ -155,7 +154,7 @@ impl Review {
 pub async fn review(connect: &ConnectArgs, args: ReviewArgs) -> Result<(), Failure> {
     let files = Destinations::new(&args.save, &[("html", Review::page), ("csv", Review::csv)])?;
     let request =
-        args.range.add_to(Request::new("ReviewAccess"))?.optional("Account", args.account);
+        args.range.add_to(Request::new(calls::ReviewAccess))?.optional(p::Account, args.account);
     let review = {
         let mut show = status_line();
         let mut progress = |_, step| {

@@ -3,17 +3,17 @@
 #![expect(clippy::result_large_err, reason = "the errors are those of the client")]
 
 use futures_util::{StreamExt, stream};
-use keyward_client::{CallError, Client, ClientConfig, Retry};
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_client::{CallError, Client, ClientConfig};
 use keyward_load::aws::{AwsConfig, Credentials};
 use keyward_load::{Attempts, Call, ClientConnection, DESCRIPTION, Key, Keys, Reply, StopSignal};
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
 use keyward_terminal::{Failure, pem};
-use serde_json::Value;
 
 use super::caller::Caller;
 use super::progress::TaskProgress;
-use crate::access::{Request, items, text};
+use crate::access::Request;
 
 /// The number of keys that are created or deleted concurrently.
 const CONCURRENT_CALLS: usize = 32;
@@ -148,9 +148,7 @@ impl<'a> BenchResources<'a> {
         arn: &str,
     ) -> Result<Credentials, Failure> {
         let request = v1::CreateAccessKeyRequest { arn: arn.to_owned(), local: true };
-        let call = operator.operator(Retry::IfUnsent, request, |mut c, r| async move {
-            c.create_access_key(r).await
-        });
+        let call = operator.call(request);
         let key = call.await.map_err(|error| match error.code.as_deref() {
             Some("LimitExceededException") => Failure::from(error).next(format!(
                 "delete the access keys of earlier benches: see `keyward access-key list {arn}`"
@@ -201,51 +199,37 @@ async fn issue_certificate(
         certificate_signing_request: Some(request.clone()),
         validity_in_days: Some(1),
     };
-    let created = operator
-        .operator(Retry::IfUnsent, create, |mut c, r| async move { c.create_principal(r).await })
-        .await;
+    let created = operator.call(create).await;
     match created {
         Ok(created) => return Ok(created.certificate.unwrap_or_default()),
         Err(error) if error.code.as_deref() == Some("AlreadyExistsException") => {}
         Err(error) => return Err(error.into()),
     }
     let enable = v1::EnablePrincipalRequest { arn: arn.to_owned() };
-    operator
-        .operator(Retry::IfUnsent, enable, |mut c, r| async move { c.enable_principal(r).await })
-        .await?;
+    operator.call(enable).await?;
     let issue = v1::IssueCertificateRequest {
         arn: arn.to_owned(),
         certificate_signing_request: request,
         validity_in_days: Some(1),
     };
-    let issued = operator
-        .operator(Retry::IfUnsent, issue, |mut c, r| async move { c.issue_certificate(r).await })
-        .await?;
+    let issued = operator.call(issue).await?;
     Ok(issued.certificate)
 }
 
-pub async fn call_action(operator: &Client, request: Request) -> Result<Value, Failure> {
-    let (action, parameters) = request.into_parts();
-    serde_json::from_str(&Box::pin(operator.call_action(&action, parameters)).await?)
-        .map_err(Failure::from_error)
-}
-
 async fn delete_user(operator: &Client, arn: &str) -> Result<(), Failure> {
-    let request = |action| {
+    fn about<A: Takes<p::UserName> + Takes<p::Account>>(action: A, arn: &str) -> Request<A> {
         Request::new(action)
-            .optional("Account", arn.split(':').nth(4))
-            .optional("UserName", arn.rsplit('/').next())
-    };
-    for policy in items(
-        &call_action(operator, request("ListAttachedUserPolicies")).await?["AttachedPolicies"],
-    ) {
-        call_action(
-            operator,
-            request("DetachUserPolicy").with("PolicyArn", text(&policy["PolicyArn"])),
-        )
-        .await?;
+            .optional(p::Account, arn.split(':').nth(4))
+            .optional(p::UserName, arn.rsplit('/').next())
     }
-    call_action(operator, request("DeleteUser")).await.map(drop)
+    for policy in operator.act(about(calls::ListAttachedUserPolicies, arn)).await?.attached_policies
+    {
+        operator
+            .act(about(calls::DetachUserPolicy, arn).with(p::PolicyArn, policy.policy_arn))
+            .await?;
+    }
+    operator.act(about(calls::DeleteUser, arn)).await?;
+    Ok(())
 }
 
 async fn delete_access_keys(operator: &Client, ids: Vec<String>) -> Result<(), Failure> {
@@ -253,9 +237,7 @@ async fn delete_access_keys(operator: &Client, ids: Vec<String>) -> Result<(), F
     for access_key_id in ids {
         let next = format!("run `keyward access-key delete {access_key_id}`");
         let request = v1::DeleteAccessKeyRequest { access_key_id };
-        let call = operator.operator(Retry::IfUnsent, request, |mut c, r| async move {
-            c.delete_access_key(r).await
-        });
+        let call = operator.call(request);
         let with_hint = |error| {
             Failure::new(format!("an access key of the bench was not deleted: {error}")).next(next)
         };
@@ -269,9 +251,7 @@ async fn disable(operator: &Client, principals: Vec<String>) -> Result<(), Failu
     for arn in principals {
         let next = format!("run `keyward principal disable {arn}`");
         let request = v1::DisablePrincipalRequest { arn };
-        let call = operator.operator(Retry::IfUnsent, request, |mut c, r| async move {
-            c.disable_principal(r).await
-        });
+        let call = operator.call(request);
         let with_hint = |error| {
             Failure::new(format!("a principal of the bench was not disabled: {error}")).next(next)
         };

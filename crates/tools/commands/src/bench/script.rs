@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_api::actions::calls;
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_load::{
@@ -16,7 +17,7 @@ use keyward_terminal::Failure;
 use super::caller::{Caller, open_connections};
 use super::options::PRINCIPALS_MAX;
 use super::progress::TaskProgress;
-use super::resources::{BenchResources, call_action, fail_if_stopped};
+use super::resources::{BenchResources, fail_if_stopped};
 use super::{keys, try_each_operation};
 use crate::access::Request;
 
@@ -97,7 +98,7 @@ impl Outline {
         resources: &mut BenchResources<'_>,
         stop: &StopSignal,
     ) -> Result<Vec<Arc<Target>>, Failure> {
-        if !call_action(operator, Request::new("ListApprovals")).await?["Rule"].is_null() {
+        if operator.act(Request::new(calls::ListApprovals)).await?.rule.is_some() {
             return Err(Failure::usage(
                 "under the two-person rule, the bench cannot create its principals",
             )

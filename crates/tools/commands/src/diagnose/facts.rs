@@ -1,14 +1,15 @@
 //! What `keyward diagnose` asks a Region. No response has a secret.
 
-use keyward_client::{CallError, Client, Retry};
+use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
+use keyward_model::Reason;
 use keyward_proto::v1;
 
 use crate::principals::all_principals;
 use crate::trust_findings::TrustFindings;
 
 /// A response, or why there is none.
-pub type Fact<T> = Result<T, CallError>;
+pub type Fact<T> = Result<T, DetailedError>;
 
 /// The responses of a Region.
 pub struct Facts {
@@ -28,12 +29,6 @@ pub struct Facts {
     pub key_stores: Fact<Vec<v1::KeyStoreStatus>>,
 }
 
-macro_rules! ask {
-    ($client:expr, $service:ident.$method:ident, $request:expr) => {
-        $client.$service(Retry::Safe, $request, |mut c, r| async move { c.$method(r).await })
-    };
-}
-
 impl Facts {
     /// Asks all questions at once, so that a Region without a majority takes only one timeout.
     pub async fn gather(client: &Client) -> Self {
@@ -50,16 +45,16 @@ impl Facts {
             hsms,
             trust,
         ) = tokio::join!(
-            ask!(client, operator.cluster_status, v1::ClusterStatusRequest {}),
-            ask!(client, operator.list_roots, v1::ListRootsRequest {}),
+            client.call(v1::ClusterStatusRequest {}),
+            client.call(v1::ListRootsRequest {}),
             all_principals(client),
-            ask!(client, operator.list_authorities, v1::ListAuthoritiesRequest {}),
-            ask!(client, region.describe_regions, v1::DescribeRegionsRequest::default()),
-            ask!(client, quota.list_budgets, v1::ListBudgetsRequest::default()),
-            ask!(client, snapshot.get_last_backup, v1::GetLastBackupRequest {}),
-            ask!(client, snapshot.get_backup_status, v1::GetBackupStatusRequest {}),
-            ask!(client, snapshot.get_recovery_key, v1::GetRecoveryKeyRequest {}),
-            ask!(client, hsm.list_hsms, v1::ListHsmsRequest {}),
+            client.call(v1::ListAuthoritiesRequest {}),
+            client.call(v1::DescribeRegionsRequest::default()),
+            client.call(v1::ListBudgetsRequest::default()),
+            client.call(v1::GetLastBackupRequest {}),
+            client.call(v1::GetBackupStatusRequest {}),
+            client.call(v1::GetRecoveryKeyRequest {}),
+            client.call(v1::ListHsmsRequest {}),
             TrustFindings::fetch(client),
         );
         // Moving a development Region's time ahead does not age its certificates or backups.
@@ -81,7 +76,7 @@ impl Facts {
             trust,
             key_stores: match hsms {
                 // A node of version 0.6.0 or earlier, so the Region has no stores.
-                Err(error) if error.message.starts_with("there is no method") => Ok(Vec::new()),
+                Err(error) if error.reason() == Reason::UnknownMethod => Ok(Vec::new()),
                 hsms => hsms.map(|response| response.stores),
             },
         }

@@ -1,7 +1,7 @@
 //! `keyward alias`.
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_model::AliasName;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, print_done, print_list};
@@ -9,6 +9,7 @@ use keyward_terminal::{Exit, Failure};
 use serde_json::json;
 
 use super::by_alias;
+use crate::waiting;
 
 /// The commands of `keyward alias`.
 #[derive(Subcommand)]
@@ -54,8 +55,7 @@ pub(super) fn parse_new_alias(text: &str) -> Result<String, String> {
 /// Fails if the alias exists. Otherwise, a key would be created and then left without an alias.
 pub(super) async fn check_alias_is_free(client: &Client, alias: &str) -> Result<(), Failure> {
     let request = v1::DescribeKeyRequest { key_id: alias.to_owned(), ..Default::default() };
-    let described =
-        client.key(Retry::Safe, request, |mut c, r| async move { c.describe_key(r).await });
+    let described = client.call(request);
     match described.await {
         Ok(response) => {
             let key = response.key_metadata.unwrap_or_default().key_id;
@@ -87,16 +87,16 @@ pub async fn alias(
     match command {
         AliasCommand::Create { name, key_id } => {
             let request = v1::CreateAliasRequest { alias_name: name, target_key_id: key_id };
-            change!(client, create_alias, request);
+            waiting(client.call(request)).await?;
             print_done(format, "created");
         }
         AliasCommand::Update { name, key_id } => {
             let request = v1::UpdateAliasRequest { alias_name: name, target_key_id: key_id };
-            change!(client, update_alias, request);
+            waiting(client.call(request)).await?;
             print_done(format, "updated, on every node");
         }
         AliasCommand::Delete { name } => {
-            change!(client, delete_alias, v1::DeleteAliasRequest { alias_name: name });
+            waiting(client.call(v1::DeleteAliasRequest { alias_name: name })).await?;
             print_done(format, "deleted");
         }
         AliasCommand::List { key_id } => {
@@ -105,7 +105,7 @@ pub async fn alias(
             loop {
                 let request =
                     v1::ListAliasesRequest { key_id: key_id.clone(), limit: Some(100), marker };
-                let page = query!(client, list_aliases, request);
+                let page = waiting(client.call(request)).await?;
                 rows.extend(page.aliases.into_iter().map(|a| {
                     vec![
                         json!(a.alias_name),

@@ -1,12 +1,13 @@
 //! As at AWS, most operations that manage a key take no alias. So the commands look it up first.
 
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, print_resolved_key};
 
 use super::import::ImportCommand;
 use super::{DeletionCommand, KeyCommand};
+use crate::waiting;
 
 pub(crate) fn is_alias(key: &str) -> bool {
     key.starts_with("alias/") || key.contains(":alias/")
@@ -20,7 +21,7 @@ pub(crate) async fn resolve(
 ) -> Result<(), Failure> {
     let Some(key) = key.filter(|key| is_alias(key)) else { return Ok(()) };
     let request = v1::DescribeKeyRequest { key_id: key.clone(), ..Default::default() };
-    let arn = query!(client, describe_key, request).key_metadata.unwrap_or_default().arn;
+    let arn = waiting(client.call(request)).await?.key_metadata.unwrap_or_default().arn;
     print_resolved_key(format, key, &arn);
     *key = arn;
     Ok(())

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{self, Format, outln, print_fields};
@@ -13,6 +13,7 @@ use serde_json::json;
 
 use super::input::{read_base64, read_plaintext};
 use super::{context_map, parse_pair, print_result};
+use crate::waiting;
 
 #[derive(Subcommand)]
 pub enum EncryptionCommand {
@@ -149,7 +150,7 @@ pub async fn run(
                 dry_run,
                 ..Default::default()
             };
-            let response = query!(client, encrypt, request);
+            let response = waiting(client.call(request)).await?;
             let blob = BASE64.encode(&response.ciphertext_blob);
             print_result(
                 format,
@@ -175,7 +176,7 @@ pub async fn run(
                 dry_run_modifiers,
                 ..Default::default()
             };
-            let response = query!(client, decrypt, request);
+            let response = waiting(client.call(request)).await?;
             match format {
                 // On a terminal, control characters are escaped, because the plaintext may come
                 // from somebody else.
@@ -220,7 +221,7 @@ pub async fn run(
                 dry_run_modifiers,
                 ..Default::default()
             };
-            let response = query!(client, re_encrypt, request);
+            let response = waiting(client.call(request)).await?;
             let blob = BASE64.encode(&response.ciphertext_blob);
             print_result(
                 format,
@@ -243,7 +244,7 @@ pub async fn run(
                     dry_run,
                     ..v1::GenerateDataKeyWithoutPlaintextRequest::default()
                 };
-                let response = query!(client, generate_data_key_without_plaintext, request);
+                let response = waiting(client.call(request)).await?;
                 fields.push(("CiphertextBlob", json!(BASE64.encode(&response.ciphertext_blob))));
                 fields.push(("KeyId", json!(response.key_id)));
             } else {
@@ -254,7 +255,7 @@ pub async fn run(
                     dry_run,
                     ..v1::GenerateDataKeyRequest::default()
                 };
-                let response = query!(client, generate_data_key, request);
+                let response = waiting(client.call(request)).await?;
                 fields.push(("Plaintext", json!(BASE64.encode(&response.plaintext))));
                 fields.push(("CiphertextBlob", json!(BASE64.encode(&response.ciphertext_blob))));
                 fields.push(("KeyId", json!(response.key_id)));
@@ -268,7 +269,7 @@ pub async fn run(
             };
             let request =
                 v1::GenerateRandomRequest { number_of_bytes: Some(bytes), custom_key_store_id };
-            let response = query!(client, generate_random, request);
+            let response = waiting(client.call(request)).await?;
             let text = BASE64.encode(&response.plaintext);
             print_result(format, &[("Plaintext", json!(text))]);
         }
@@ -283,7 +284,7 @@ pub async fn run(
                     dry_run,
                     ..Default::default()
                 };
-                let pair = query!(client, generate_data_key_pair_without_plaintext, request);
+                let pair = waiting(client.call(request)).await?;
                 (pair.private_key_ciphertext_blob, pair.public_key, pair.key_id)
             } else {
                 let request = v1::GenerateDataKeyPairRequest {
@@ -293,7 +294,7 @@ pub async fn run(
                     dry_run,
                     ..Default::default()
                 };
-                let pair = query!(client, generate_data_key_pair, request);
+                let pair = waiting(client.call(request)).await?;
                 fields.push((
                     "PrivateKeyPlaintext",
                     json!(BASE64.encode(pair.private_key_plaintext)),

@@ -1,13 +1,14 @@
 //! `keyward grant`: lets a principal use a key, without a change of any policy.
 
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
 use serde_json::{Value, json};
 
 use super::{context_map, parse_pair};
+use crate::waiting;
 
 /// The commands of `keyward grant`.
 #[derive(Subcommand)]
@@ -118,7 +119,7 @@ impl GrantCommand {
                     name,
                     ..Default::default()
                 };
-                let grant = change!(client, create_grant, request);
+                let grant = waiting(client.call(request)).await?;
                 print_fields(
                     format,
                     &[("GrantId", json!(grant.grant_id)), ("GrantToken", json!(grant.grant_token))],
@@ -129,13 +130,13 @@ impl GrantCommand {
             }
             Self::Revoke { key_id, grant_id } => {
                 let request = v1::RevokeGrantRequest { key_id, grant_id, dry_run: false };
-                change!(client, revoke_grant, request);
+                waiting(client.call(request)).await?;
                 print_done(format, "revoked, on every node");
             }
             Self::Retire { key_id, grant_id, token } => {
                 let request =
                     v1::RetireGrantRequest { grant_token: token, key_id, grant_id, dry_run: false };
-                change!(client, retire_grant, request);
+                waiting(client.call(request)).await?;
                 print_done(format, "retired, on every node");
             }
         }
@@ -168,12 +169,12 @@ async fn list(
                     limit,
                     marker,
                 };
-                let page = query!(client, list_retirable_grants, request);
+                let page = waiting(client.call(request)).await?;
                 (page.grants, page.next_marker)
             } else {
                 let key_id = key_id.to_owned();
                 let request = v1::ListGrantsRequest { key_id, limit, marker, ..Default::default() };
-                let page = query!(client, list_grants, request);
+                let page = waiting(client.call(request)).await?;
                 (page.grants, page.next_marker)
             };
         rows.extend(grants.into_iter().map(row));

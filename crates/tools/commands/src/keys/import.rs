@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_env::OsEntropy;
 use keyward_input::{Bytes, Input, InputError, Kind, Material, MaterialEncoding};
 use keyward_model::limits::IMPORT_TOKEN_DAYS;
@@ -18,6 +18,7 @@ use serde_json::json;
 
 use super::input::if_too_long;
 use crate::pending::PendingFile;
+use crate::waiting;
 
 /// This algorithm can wrap the material of every key spec.
 const WRAPPING: WrappingAlgorithm = WrappingAlgorithm::RsaAesKeyWrapSha256;
@@ -92,8 +93,7 @@ async fn read_material(
     }
     if encoding == MaterialEncoding::Pem && bytes.len() <= HMAC_BYTES_MAX {
         let request = v1::DescribeKeyRequest { key_id: key_id.to_owned(), ..Default::default() };
-        let described =
-            client.key(Retry::Safe, request, |mut c, r| async move { c.describe_key(r).await });
+        let described = client.call(request);
         let why = match described.await {
             Ok(described) => (described.key_metadata)
                 .is_some_and(|key| key.key_spec.starts_with("HMAC"))
@@ -139,9 +139,7 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
             };
             let (valid_to, kept) =
                 (request.valid_to, [tag.as_ref(), &request.encode_to_vec()].concat());
-            let call = client.key(Retry::IfUnsent, request, |mut c, r| async move {
-                c.import_key_material(r).await
-            });
+            let call = client.call(request);
             let response = keyward_terminal::with_spinner("waiting for the Region", call)
                 .await
                 .map_err(|error| match error.code.as_deref() {
@@ -161,7 +159,7 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
         ImportCommand::DeleteMaterial { key_id, material_id } => {
             let request =
                 v1::DeleteImportedKeyMaterialRequest { key_id, key_material_id: material_id };
-            let response = change!(client, delete_imported_key_material, request);
+            let response = waiting(client.call(request)).await?;
             print_fields(
                 format,
                 &[
@@ -186,7 +184,7 @@ async fn wrap(
         wrapping_algorithm: WRAPPING.to_string(),
         wrapping_key_spec: KeySpec::Rsa3072.to_string(),
     };
-    let parameters = query!(client, get_parameters_for_import, request);
+    let parameters = waiting(client.call(request)).await?;
     let wrapped =
         keyward_crypto::wrap_for_import(WRAPPING, &parameters.public_key, material, &OsEntropy);
     // The days count from the Region's time, which can differ from this machine's.

@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_proto::v1;
@@ -12,6 +12,7 @@ use keyward_terminal::output::{Format, print_done, print_line};
 use serde_json::Value;
 
 use super::input::if_too_long;
+use crate::waiting;
 
 /// The `Id` of the policy that closes a key. Keys are stored with it, so it never changes.
 const CLOSED_POLICY_ID: &str = "keyward-closed-1";
@@ -87,7 +88,7 @@ impl KeyPolicyCommand {
         match self {
             Self::Show { key_id } => {
                 let request = v1::GetKeyPolicyRequest { key_id, policy_name: None };
-                print_policy(&query!(client, get_key_policy, request).policy);
+                print_policy(&waiting(client.call(request)).await?.policy);
             }
             Self::Put { key_id, file, bypass_lockout_check } => {
                 let request = v1::PutKeyPolicyRequest {
@@ -96,7 +97,7 @@ impl KeyPolicyCommand {
                     policy: read_policy(&file)?,
                     bypass_policy_lockout_safety_check: bypass_lockout_check,
                 };
-                change!(client, put_key_policy, request);
+                waiting(client.call(request)).await?;
                 print_done(format, "the key policy was replaced, on every node");
             }
         }
@@ -113,7 +114,7 @@ pub(super) async fn reopen(
 ) -> Result<(), Failure> {
     let policy = read_policy(file)?;
     let request = v1::GetKeyPolicyRequest { key_id: key_id.clone(), policy_name: None };
-    let current = serde_json::from_str::<Value>(&query!(client, get_key_policy, request).policy);
+    let current = serde_json::from_str::<Value>(&waiting(client.call(request)).await?.policy);
     if !current.is_ok_and(|current| current["Id"] == CLOSED_POLICY_ID) {
         return Err(Failure::new(format!("{key_id} is not closed, and nothing was changed")).next(
             "`keyward region history` lists the closed keys. Change others with `keyward key policy \
@@ -126,9 +127,9 @@ pub(super) async fn reopen(
         policy,
         bypass_policy_lockout_safety_check: false,
     };
-    change!(client, put_key_policy, request);
+    waiting(client.call(request)).await?;
     let enabled: Result<_, Failure> =
-        async { Ok(change!(client, enable_key, v1::EnableKeyRequest { key_id })) }.await;
+        async { Ok(waiting(client.call(v1::EnableKeyRequest { key_id })).await?) }.await;
     enabled.map_err(|failure| {
         failure.next("the key has the new policy, and is not enabled yet: run `keyward key enable`")
     })?;

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_model::Algorithm;
 use keyward_proto::v1;
@@ -15,6 +15,7 @@ use serde_json::json;
 
 use super::input::read_base64;
 use super::print_result;
+use crate::waiting;
 
 #[derive(Subcommand)]
 pub enum SharedSecretCommand {
@@ -74,7 +75,7 @@ pub async fn run(
                 dry_run,
                 ..Default::default()
             };
-            let response = query!(client, derive_shared_secret, request);
+            let response = waiting(client.call(request)).await?;
             print_secret(response.shared_secret, response.key_id);
         }
         SharedSecretCommand::Encapsulate { key_id, dry_run } => {
@@ -84,7 +85,7 @@ pub async fn run(
                 dry_run,
                 ..Default::default()
             };
-            let response = query!(client, encapsulate, request);
+            let response = waiting(client.call(request)).await?;
             let ciphertext = BASE64.encode(response.shared_secret_ciphertext_blob);
             print_fields(
                 format,
@@ -103,7 +104,7 @@ pub async fn run(
                 dry_run,
                 ..Default::default()
             };
-            let response = query!(client, decapsulate, request);
+            let response = waiting(client.call(request)).await?;
             print_secret(response.shared_secret, response.key_id);
         }
     }

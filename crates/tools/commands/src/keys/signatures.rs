@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::{Args, Subcommand};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_done, print_fields};
@@ -14,6 +14,7 @@ use serde_json::json;
 
 use super::input::{if_too_long, read_base64};
 use super::print_result;
+use crate::waiting;
 
 #[derive(Subcommand)]
 pub enum SignatureCommand {
@@ -97,7 +98,7 @@ impl MessageArgs {
             return Ok(algorithm.clone());
         }
         let request = v1::DescribeKeyRequest { key_id: self.key_id.clone(), ..Default::default() };
-        let described = async { Ok::<_, Failure>(query!(client, describe_key, request)) }.await;
+        let described = async { Ok::<_, Failure>(waiting(client.call(request)).await?) }.await;
         let described = described.map_err(|failure| match failure.code() {
             Some("AccessDeniedException") => {
                 failure.next("pass --algorithm: without it, the command needs kms:DescribeKey")
@@ -130,7 +131,7 @@ pub async fn run(
                 dry_run: message.dry_run,
                 ..Default::default()
             };
-            let response = query!(client, sign, request);
+            let response = waiting(client.call(request)).await?;
             print_result(
                 format,
                 &[
@@ -150,7 +151,7 @@ pub async fn run(
                 dry_run: message.dry_run,
                 ..Default::default()
             };
-            query!(client, verify, request);
+            waiting(client.call(request)).await?;
             print_done(format, "the signature is valid");
         }
         SignatureCommand::Mac { message } => {
@@ -161,7 +162,7 @@ pub async fn run(
                 dry_run: message.dry_run,
                 ..Default::default()
             };
-            let response = query!(client, generate_mac, request);
+            let response = waiting(client.call(request)).await?;
             print_result(
                 format,
                 &[
@@ -180,15 +181,13 @@ pub async fn run(
                 dry_run: message.dry_run,
                 ..Default::default()
             };
-            query!(client, verify_mac, request);
+            waiting(client.call(request)).await?;
             print_done(format, "the HMAC is valid");
         }
         SignatureCommand::PublicKey { key_id } => {
-            let response = query!(
-                client,
-                get_public_key,
-                v1::GetPublicKeyRequest { key_id, ..Default::default() }
-            );
+            let response =
+                waiting(client.call(v1::GetPublicKeyRequest { key_id, ..Default::default() }))
+                    .await?;
             match format {
                 Format::Table => pem::encode("PUBLIC KEY", &response.public_key)
                     .lines()

@@ -1,11 +1,12 @@
 //! `keyward key-store`: custom key stores, whose keys stay in an HSM or an external key manager.
 
+use crate::waiting;
 use std::io::IsTerminal as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{ArgGroup, Args, Subcommand};
-use keyward_client::{Client, Retry};
+use keyward_client::Client;
 use keyward_env::{Env as _, RealEnv};
 use keyward_input::{Input, Kind, encode_certificates};
 use keyward_model::{
@@ -163,8 +164,7 @@ async fn find(client: &Client, store: &str) -> Result<v1::CustomKeyStoresListEnt
         Ok(_) => request.custom_key_store_id = Some(store.to_owned()),
         Err(_) => request.custom_key_store_name = Some(store.to_owned()),
     }
-    let call = client
-        .key(Retry::Safe, request, |mut c, r| async move { c.describe_custom_key_stores(r).await });
+    let call = client.call(request);
     let found = call.await?.custom_key_stores.pop();
     found.ok_or_else(|| Failure::new(format!("the Region has not described the store {store}")))
 }
@@ -232,14 +232,14 @@ async fn create(
         request.xks_proxy_uri_endpoint = proxy.xks_endpoint;
         request.xks_proxy_uri_path = proxy.xks_path.or_else(|| Some(XKS_PATH_DEFAULT.to_owned()));
     }
-    Ok(change!(client, create_custom_key_store, request).custom_key_store_id)
+    Ok(waiting(client.call(request)).await?.custom_key_store_id)
 }
 
 async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let (mut rows, mut marker) = (Vec::new(), None);
     loop {
         let request = v1::DescribeCustomKeyStoresRequest { marker, ..Default::default() };
-        let page = query!(client, describe_custom_key_stores, request);
+        let page = waiting(client.call(request)).await?;
         rows.extend(page.custom_key_stores.into_iter().map(|store| {
             vec![
                 json!(store.custom_key_store_id),
@@ -332,7 +332,7 @@ impl KeyStoreCommand {
             Self::Connect { store, wait } => {
                 let id = id_of(client, &store).await?;
                 let request = v1::ConnectCustomKeyStoreRequest { custom_key_store_id: id.clone() };
-                change!(client, connect_custom_key_store, request);
+                waiting(client.call(request)).await?;
                 if wait == 0 {
                     print_done(format, "connecting: `keyward key-store describe` shows the result");
                 } else {
@@ -343,7 +343,7 @@ impl KeyStoreCommand {
             Self::Disconnect { store } => {
                 let custom_key_store_id = id_of(client, &store).await?;
                 let request = v1::DisconnectCustomKeyStoreRequest { custom_key_store_id };
-                change!(client, disconnect_custom_key_store, request);
+                waiting(client.call(request)).await?;
                 print_done(format, "disconnected: every node rejects the store's keys");
             }
             Self::Update { store, name, pin, backend: BackendArgs { hsm, pin_file, proxy } } => {
@@ -365,13 +365,13 @@ impl KeyStoreCommand {
                         .next("`keyward key-store update --help` lists what you can change"));
                 }
                 let request = v1::UpdateCustomKeyStoreRequest { custom_key_store_id, ..change };
-                change!(client, update_custom_key_store, request);
+                waiting(client.call(request)).await?;
                 print_done(format, "updated");
             }
             Self::Delete { store } => {
                 let custom_key_store_id = id_of(client, &store).await?;
                 let request = v1::DeleteCustomKeyStoreRequest { custom_key_store_id };
-                change!(client, delete_custom_key_store, request);
+                waiting(client.call(request)).await?;
                 print_done(format, "deleted");
             }
         }

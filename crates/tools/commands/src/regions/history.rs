@@ -14,8 +14,7 @@ const CONFLICTS: [&str; 4] = ["Region", "Subject", "Kind", "Noticed"];
 /// Returns the Region's history, and what waits for a decision.
 pub async fn describe(client: &Client) -> Result<v1::DescribeHistoryResponse, Failure> {
     let request = v1::DescribeHistoryRequest {};
-    let response =
-        client.region(Retry::Safe, request, |mut c, r| async move { c.describe_history(r).await });
+    let response = client.call(request);
     Ok(response.await?)
 }
 
@@ -99,17 +98,14 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
 
 pub async fn confirm(client: &Client, format: Format, key_ids: Vec<String>) -> Result<(), Failure> {
     let request = v1::ConfirmDeletionsRequest { key_ids };
-    let confirmed = client
-        .region(Retry::IfUnsent, request, |mut c, r| async move { c.confirm_deletions(r).await });
+    let confirmed = client.call(request);
     print_fields(format, &[("Deleted", json!(confirmed.await?.deleted))]);
     Ok(())
 }
 
 pub async fn dismiss(client: &Client, format: Format, last_conflict: u64) -> Result<(), Failure> {
     let request = v1::DismissConflictsRequest { last_conflict };
-    client
-        .region(Retry::Safe, request, |mut c, r| async move { c.dismiss_conflicts(r).await })
-        .await?;
+    client.call_with(Retry::Safe, request).await?;
     print_done(format, &format!("the conflicts up to number {last_conflict} are dismissed"));
     Ok(())
 }

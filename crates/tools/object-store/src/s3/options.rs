@@ -138,6 +138,9 @@ impl S3Options {
                 Err(error) => errln!("warning: SSL_CERT_FILE is ignored: {error}"),
             }
         }
+        if self.s3_ca.is_none() {
+            authorities.extend(keyward_outgoing::directory_authorities());
+        }
         let roots = Trust::new(authorities);
         match roots.is_empty() {
             true => Err(file.error("it has no certificate that TLS can use").into()),

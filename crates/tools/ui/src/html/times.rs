@@ -1,7 +1,6 @@
 //! Times. All are in UTC, as in the commands and the audit trail, and in milliseconds since 1970.
 
 use maud::{Markup, html};
-use serde_json::Value;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -10,8 +9,8 @@ pub(crate) const HOUR: i64 = 60 * MINUTE;
 pub(crate) const DAY: i64 = 24 * HOUR;
 
 /// Reads a time of RFC 3339.
-pub(crate) fn parse(value: &Value) -> Option<i64> {
-    let time = OffsetDateTime::parse(value.as_str()?, &Rfc3339).ok()?;
+pub(crate) fn parse(text: Option<&str>) -> Option<i64> {
+    let time = OffsetDateTime::parse(text?, &Rfc3339).ok()?;
     i64::try_from(time.unix_timestamp_nanos() / 1_000_000).ok()
 }
 

@@ -7,14 +7,15 @@ mod parameters;
 mod request;
 mod review;
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{OpenRequest, TwoPersonRule};
 use keyward_commands::Request;
 use maud::{Markup, html};
 pub(crate) use request::{decide, show};
-use serde_json::Value;
 
 use crate::actor::Actor;
 use crate::html::{AFTER, Link, Page, Section, Shell, Tone, account_of, badge, card, empty, facts};
-use crate::html::{items, key_name, pager, principal, table, text, times, verbatim};
+use crate::html::{key_name, pager, principal, table, times, verbatim};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -39,38 +40,34 @@ const SUBJECTS: [&str; 9] = [
 
 struct Approval {
     /// As ListApprovals returns it.
-    json: Value,
+    open: OpenRequest,
     /// The present alias of its key.
     alias: Option<String>,
 }
 
 impl Approval {
-    fn get(&self, member: &str) -> &str {
-        text(&self.json[member])
-    }
-
     fn parameter(&self, name: &str) -> Option<&str> {
-        self.json["Parameters"][name].as_str()
+        self.open.parameters.get(name).map(String::as_str)
     }
 
     fn is_pending(&self) -> bool {
-        self.get("Status") == "Pending"
+        self.open.status == "Pending"
     }
 
     fn link(&self) -> Link {
-        Link::to("/approvals").then(self.get("ApprovalId"))
+        Link::to("/approvals").then(self.open.approval_id.as_str())
     }
 
     /// Returns the waiting period, if the user asks here for what the console's form would send.
     fn own_deletion(&self, user: &Actor) -> Option<&str> {
-        let is_own = self.get("Operation") == "ScheduleKeyDeletion"
-            && self.get("Requester") == user.arn()
+        let is_own = self.open.operation == "ScheduleKeyDeletion"
+            && self.open.requester == user.arn()
             && self.parameter("keyId").is_some_and(|id| !id.starts_with("arn:"));
         self.parameter("pendingWindowInDays").filter(|_| is_own)
     }
 
     fn badge(&self) -> Markup {
-        match self.get("Status") {
+        match self.open.status.as_str() {
             "Pending" => badge(Tone::Warning, "Waiting"),
             "Approved" => badge(Tone::Good, "Approved"),
             "Denied" => badge(Tone::Bad, "Denied"),
@@ -79,7 +76,7 @@ impl Approval {
     }
 
     fn expiry(&self, visit: &Visit) -> Markup {
-        let time = times::parse(&self.json["Expiration"]);
+        let time = times::parse(self.open.expiration.as_deref());
         time.map(|time| times::relative(time, visit.now())).unwrap_or_default()
     }
 
@@ -95,7 +92,7 @@ impl Approval {
 
 /// Some requests, in the order in which they expire.
 struct Listing {
-    rule: Value,
+    rule: Option<TwoPersonRule>,
     approvals: Vec<Approval>,
     marker: Option<String>,
 }
@@ -107,7 +104,7 @@ pub(crate) async fn asked_deletion(visit: &Visit, key_arn: &str) -> Option<(Stri
     let of_key = all.iter().filter(|one| one.parameter("keyArn") == Some(key_arn));
     let (approval, days) = of_key
         .filter_map(|one| Some((one, one.own_deletion(user)?)))
-        .max_by_key(|(one, _)| (one.get("Status") == "Approved", one.is_pending()))?;
+        .max_by_key(|(one, _)| (one.open.status == "Approved", one.is_pending()))?;
     let state = html! {
         p #asked {
             a href=(approval.link()) { "Your request" } " for " (days) " days: " (approval.badge())
@@ -117,16 +114,14 @@ pub(crate) async fn asked_deletion(visit: &Visit, key_arn: &str) -> Option<(Stri
 }
 
 async fn fetch(actor: &Actor, marker: Option<&str>, calls: usize) -> Result<Listing, Problem> {
-    let mut all =
-        Listing { rule: Value::Null, approvals: Vec::new(), marker: marker.map(str::to_owned) };
+    let mut all = Listing { rule: None, approvals: Vec::new(), marker: marker.map(str::to_owned) };
     for _ in 0..calls {
-        let mut page =
-            actor.call(Request::new("ListApprovals").optional("Marker", all.marker.take())).await?;
-        all.rule = page["Rule"].take();
-        all.marker = page["Marker"].as_str().map(str::to_owned);
-        all.approvals.extend(
-            items(&page["Approvals"]).iter().cloned().map(|json| Approval { json, alias: None }),
-        );
+        let page = actor
+            .call(Request::new(calls::ListApprovals).optional(p::Marker, all.marker.take()))
+            .await?;
+        all.rule = page.rule;
+        all.marker = page.marker.clone();
+        all.approvals.extend(page.approvals.into_iter().map(|open| Approval { open, alias: None }));
         if all.marker.is_none() {
             break;
         }
@@ -146,11 +141,11 @@ fn person(visit: &Visit, arn: &str) -> Markup {
     principal(arn, visit.actors().find_map(|(actor, _)| account_of(actor.arn())))
 }
 
-fn people(visit: &Visit, arns: &Value) -> Markup {
+fn people(visit: &Visit, arns: &[String]) -> Markup {
     html! {
-        @for (index, arn) in items(arns).iter().enumerate() {
+        @for (index, arn) in arns.iter().enumerate() {
             @if index > 0 { ", " }
-            (person(visit, text(arn)))
+            (person(visit, arn))
         }
     }
 }
@@ -168,9 +163,9 @@ fn leading_cells(visit: &Visit, one: &Approval) -> Vec<Markup> {
     // With the list's position, the request's page need not search from the start.
     let link = one.link().optional(AFTER, visit.param(AFTER));
     vec![
-        html! { a.name.operation href=(link) { (verbatim(one.get("Operation"))) } },
+        html! { a.name.operation href=(link) { (verbatim(&one.open.operation)) } },
         one.subject(),
-        person(visit, one.get("Requester")),
+        person(visit, one.open.requester.as_str()),
     ]
 }
 
@@ -190,7 +185,7 @@ pub(crate) async fn open_requests(visit: &Visit) -> Result<Markup, Problem> {
     let pending: Vec<_> = found.approvals.iter().filter(|one| one.is_pending()).collect();
     let has_more = found.marker.is_some() || pending.len() > ROWS_IN_OVERVIEW;
     Ok(html! {
-        @if found.rule.is_null() {
+        @if found.rule.is_none() {
             (empty("The two-person rule is off", "No call waits for a second person."))
         } @else if pending.is_empty() && !has_more {
             (nothing_waits(actor))
@@ -208,7 +203,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
     let page = Page::new(Section::Approvals, "Approvals")
         .subtitle("Calls that need a second person")
         .command(Shell::new("approval list"));
-    if found.rule.is_null() {
+    let Some(in_force) = &found.rule else {
         let help = html! {
             "With it, a deletion or a new policy waits here until a second person approves. An "
             "operator turns it on. The Region needs two operators for that."
@@ -217,13 +212,13 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
         return Ok(page
             .body(html! { section.card { (empty("The two-person rule is off", help)) } })
             .into());
-    }
+    };
     let (pending, decided): (Vec<_>, Vec<_>) =
         found.approvals.iter().partition(|one| one.is_pending());
     let is_whole = found.marker.is_none() && visit.param(AFTER).is_none();
     let decided_row = |one: &&Approval| {
         let mut cells = leading_cells(visit, one);
-        cells.push(html! { (one.badge()) " by " (person(visit, one.get("DecidedBy"))) });
+        cells.push(html! { (one.badge()) " by " (person(visit, one.open.decided_by.as_deref().unwrap_or_default())) });
         cells.push(one.expiry(visit));
         cells
     };
@@ -242,21 +237,21 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
             (card("Decided", "Listed until the requester repeats the call", table(&columns, decided.iter().map(decided_row))))
         }
         (pager(visit, found.marker.as_deref()))
-        (card("The rule", history, rule(visit, &found.rule)))
+        (card("The rule", history, rule(visit, in_force)))
     };
     Ok(page.body(body).into())
 }
 
-fn rule(visit: &Visit, rule: &Value) -> Markup {
+fn rule(visit: &Visit, rule: &TwoPersonRule) -> Markup {
     let operations = html! {
-        div.line { @for name in items(&rule["Operations"]) { (badge(Tone::Neutral, verbatim(text(name)))) } }
+        div.line { @for name in &rule.operations { (badge(Tone::Neutral, verbatim(name))) } }
         p.muted.small { "Also the calls with which an operator could become a second person, such as creating a principal." }
     };
     let approvers = html! {
         "Operators"
-        @if !items(&rule["Approvers"]).is_empty() { ". For their own account also " (people(visit, &rule["Approvers"])) }
+        @if !rule.approvers.is_empty() { ". For their own account also " (people(visit, &rule.approvers)) }
     };
-    let valid = times::period(rule["ValidSeconds"].as_i64().unwrap_or(0).saturating_mul(1000));
+    let valid = times::period(i64::from(rule.valid_seconds) * 1000);
     facts([
         ("Applies to", operations),
         ("Who decides", approvers),

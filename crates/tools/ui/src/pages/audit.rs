@@ -68,7 +68,7 @@ pub(crate) async fn aliases_of(visit: &Visit, keys: BTreeSet<&str>) -> aliases::
 }
 
 async fn heads(operator: &Actor) -> Result<RegionHeads, Problem> {
-    let response = ask!(operator, audit.get_audit_heads, v1::GetAuditHeadsRequest {}).await?;
+    let response = operator.rpc(v1::GetAuditHeadsRequest {}).await?;
     RegionHeads::of(response).map_err(Problem::unreadable)
 }
 

@@ -6,24 +6,26 @@ pub(crate) mod policies;
 use std::collections::BTreeMap;
 
 use http::StatusCode;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{ExplainedCall, Simulated};
 use keyward_commands::Request;
 use keyward_env::{Env, RealEnv};
+use keyward_model::ground::Part;
+use keyward_model::stored_texts;
 use maud::{Markup, html};
-use serde_json::Value;
 
-use self::findings::{decisive, findings_of};
+use self::findings::{Finding, decisive, recorded, simulated};
 use self::policies::Decision;
 use super::audit::aliases_of;
 use super::identities::iam::Reader;
 use super::simulator::question::Question;
-use crate::html::{Link, Page, Section, Shell, Tone, account_of, badge, card, facts, items};
-use crate::html::{key_name, notice, or_why, principal, prose, short_name, text, times, verbatim};
+use crate::html::{Link, Page, Section, Shell, Tone, account_of, badge, card, facts};
+use crate::html::{key_name, notice, or_why, principal, prose, short_name, times, verbatim};
 use crate::problem::{Problem, Unapproved};
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
 
 const PASTED_BYTES_MAX: usize = 8000;
-const NEEDS_APPROVAL: &str = "The call also needs the approval of a second person.";
 
 fn is_request_id(word: &str) -> bool {
     let lengths: Vec<_> = word.split('-').map(str::len).collect();
@@ -95,7 +97,7 @@ fn lookup(pasted: &str, problem: Option<Problem>) -> Page {
 pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
     let Some(id) = request_id(id) else { return Ok(lookup(id, Some(no_id())).into()) };
     let reader = Reader::new(visit).await?;
-    let request = Request::new("ExplainRequest").with("RequestId", &id);
+    let request = Request::new(calls::ExplainRequest).with(p::RequestId, &id);
     let call = match reader.call(reader.arn(), request).await {
         Err(problem) if problem.status == StatusCode::NOT_FOUND => {
             let next = "Check the id, and that the call went to this Region.";
@@ -103,21 +105,21 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         }
         result => result?,
     };
-    let question = Question::of(&call["Simulation"]);
+    let question = call.simulation.iter().flatten().next().map(Question::of);
     let now = match &question {
         Some(question) => Some(question.ask(&reader, reader.arn()).await),
         None => None,
     };
-    let recorded = findings_of(&call);
-    let simulated = now.as_ref().and_then(|now| now.as_ref().ok()).map(decisive);
-    let deciding = decisive(&call);
+    let simulated = now.as_ref().and_then(|now| now.as_ref().ok()).map(simulated);
+    let recorded = recorded(&call, simulated.as_deref().unwrap_or_default());
+    let (deciding, simulated) = (decisive(&recorded), simulated.as_deref().map(decisive));
     let decision = Decision {
-        principal: text(&call["Principal"]),
+        principal: call.principal.as_deref().unwrap_or_default(),
         resource: deciding_resource(&call, question.as_ref()),
         recorded: Some(&deciding),
         now: simulated.as_deref(),
     };
-    let (tone, label, verb) = match text(&call["Outcome"]) {
+    let (tone, label, verb) = match call.outcome.as_str() {
         "Success" => (Tone::Good, "Allowed", "succeeded"),
         _ if matches!(unapproved(&call), Some(Unapproved::Pending(_))) => {
             (Tone::Warning, "Needed approval", "needed a second person")
@@ -125,13 +127,13 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         "AccessDeniedException" => (Tone::Bad, "Denied", "was denied"),
         code => (Tone::Warning, code, "failed"),
     };
-    let resources = items(&call["Resources"]).iter().map(text);
+    let resources = call.resources.iter().map(String::as_str);
     let (policies, aliases) =
         tokio::join!(decision.cards(visit, &reader), aliases(visit, resources));
     let why = html! {
         @if let Some(state) = unapproved(&call) { (two_person_rule(state)) }
-        @if recorded.is_empty() { p { (verbatim(text(&call["Message"]))) } }
-        (reasons(&recorded, text(&call["Remedy"])))
+        @if recorded.is_empty() { p { (verbatim(call.message.as_deref().unwrap_or_default())) } }
+        (reasons(&recorded, call.remedy.as_str()))
     };
     let body = html! {
         div.explanation {
@@ -147,14 +149,14 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
             }
         }
     };
-    let page = Page::new(Section::Audit, format!("{} {verb}", text(&call["Operation"])))
+    let page = Page::new(Section::Audit, format!("{} {verb}", call.operation.as_str()))
         .parent("Audit", Link::to("/audit"))
         .badges(badge(tone, label))
         .subtitle(html! {
-            @if let Some(arn) = call["Principal"].as_str() { "Called by " (verbatim(short_name(arn))) }
-            @for arn in items(&call["Resources"]).iter().take(1) { " on " (resource(text(arn), &aliases)) }
+            @if let Some(arn) = call.principal.as_deref() { "Called by " (verbatim(short_name(arn))) }
+            @for arn in call.resources.iter().take(1) { " on " (resource(arn, &aliases)) }
             ", "
-            @if let Some(time) = times::parse(&call["Time"]) { (times::relative(time, RealEnv.wall_now_ms())) }
+            @if let Some(time) = times::parse(Some(call.time.as_str())) { (times::relative(time, RealEnv.wall_now_ms())) }
         })
         .actions(html! { a.button href="/audit/requests" { "Explain another call" } })
         .body(body)
@@ -165,8 +167,8 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
         .into())
 }
 
-fn unapproved(call: &Value) -> Option<Unapproved<'_>> {
-    Unapproved::of(text(&call["Message"])).filter(|_| call["Outcome"] == "AccessDeniedException")
+fn unapproved(call: &ExplainedCall) -> Option<Unapproved<'_>> {
+    Unapproved::of(stored_texts::reason(&call.outcome, call.message.as_deref()?))
 }
 
 fn two_person_rule(state: Unapproved<'_>) -> Markup {
@@ -184,21 +186,26 @@ fn two_person_rule(state: Unapproved<'_>) -> Markup {
 }
 
 /// The findings of a call that was allowed on two keys do not say which key's policy they mean.
-fn deciding_resource<'a>(call: &'a Value, question: Option<&Question<'a>>) -> Option<&'a str> {
+fn deciding_resource<'a>(
+    call: &'a ExplainedCall,
+    question: Option<&Question<'a>>,
+) -> Option<&'a str> {
     let asked = question.and_then(|question| question.key.or(question.resource));
-    match items(&call["Resources"]) {
-        [one] => asked.filter(|it| !it.contains(":alias/")).or(one.as_str()),
-        _ => asked.filter(|_| call["Outcome"] == "AccessDeniedException"),
+    match call.resources.as_slice() {
+        [one] => asked.filter(|it| !it.contains(":alias/")).or(Some(one)),
+        _ => asked.filter(|_| call.outcome == "AccessDeniedException"),
     }
 }
 
 /// Shows findings, and the change that would alter the result.
-pub(crate) fn reasons(findings: &[&str], remedy: &str) -> Markup {
+pub(crate) fn reasons(findings: &[Finding<'_>], remedy: &str) -> Markup {
     // A remedy that names a statement has the text of its Sid, in which a backtick is no markup.
-    let remedy = if remedy.contains(" (Sid ") { verbatim(remedy) } else { prose(remedy) };
+    let has_backtick =
+        findings.iter().any(|it| it.text.contains('`') && !it.ground.label.is_empty());
+    let remedy = if has_backtick { verbatim(remedy) } else { prose(remedy) };
     html! {
         @if !findings.is_empty() {
-            ul.grounds { @for finding in findings { li { (verbatim(finding)) } } }
+            ul.grounds { @for finding in findings { li { (verbatim(finding.text)) } } }
         }
         div.remedy { h3 { "What would change it" } p { (remedy) } }
     }
@@ -221,12 +228,16 @@ pub(crate) fn resource(arn: &str, aliases: &Aliases) -> Markup {
     }
 }
 
-fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &Value) -> Markup {
+fn same_call_now(
+    question: &Question<'_>,
+    now: &Result<Simulated, Problem>,
+    call: &ExplainedCall,
+) -> Markup {
     let verdict = now.as_ref().map_err(Problem::clone).map(|now| {
-        let (is_allowed, findings) = (now["Allowed"] == true, findings_of(now));
-        let was_denied = call["Outcome"] == "AccessDeniedException";
+        let (is_allowed, findings) = (now.allowed, simulated(now));
+        let was_denied = call.outcome == "AccessDeniedException";
         let (tone, heading) = match (is_allowed, was_denied) {
-            (true, _) if findings.first() == Some(&NEEDS_APPROVAL) => {
+            (true, _) if findings.iter().any(|it| it.ground.part == Part::NeedsApproval) => {
                 (Tone::Warning, "It needs a second person")
             }
             (true, true) => (Tone::Good, "A simulation allows it now"),
@@ -234,11 +245,12 @@ fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &V
             (false, true) => (Tone::Bad, "It would still be denied"),
             (false, false) => (Tone::Bad, "A simulation refuses it now"),
         };
-        let is_news = is_allowed == was_denied || (!is_allowed && findings != findings_of(call));
+        let is_news =
+            is_allowed == was_denied || (!is_allowed && findings != recorded(call, &findings));
         html! {
             div.verdict.(tone.class()) { h3 { (heading) } }
             @if is_news {
-                ul.grounds { @for finding in findings { li { (verbatim(finding)) } } }
+                ul.grounds { @for finding in findings { li { (verbatim(finding.text)) } } }
             }
             p.muted.small {
                 "This simulates " (question.action) " with the context below. A session's own "
@@ -250,26 +262,31 @@ fn same_call_now(question: &Question<'_>, now: &Result<Value, Problem>, call: &V
     card("The same call now", "", or_why(verdict))
 }
 
-fn details(visit: &Visit, call: &Value, aliases: &Aliases, own_account: Option<&str>) -> Markup {
-    let shown = |member: &str| call[member].as_str().map(verbatim);
-    let resources = Some(items(&call["Resources"])).filter(|all| !all.is_empty());
-    let context = call["Simulation"]["Context"].as_object().filter(|all| !all.is_empty());
+fn details(
+    visit: &Visit,
+    call: &ExplainedCall,
+    aliases: &Aliases,
+    own_account: Option<&str>,
+) -> Markup {
+    let resources = Some(call.resources.as_slice()).filter(|all| !all.is_empty());
+    let context =
+        call.simulation.iter().flatten().map(|it| &it.context).find(|all| !all.is_empty());
     let rows = [
-        ("Caller", call["Principal"].as_str().map(|arn| principal(arn, own_account))),
-        ("Issuer", shown("Issuer")),
-        ("Subject", shown("Subject")),
-        ("Operation", shown("Operation")),
-        ("Resource", resources.map(|all| html! { @for arn in all { div { (resource(text(arn), aliases)) } } })),
-        ("Time", times::parse(&call["Time"]).map(times::exact)),
-        ("Request id", shown("RequestId").map(|id| html! { span.mono { (id) } })),
+        ("Caller", call.principal.as_deref().map(|arn| principal(arn, own_account))),
+        ("Issuer", call.issuer.as_deref().map(verbatim)),
+        ("Subject", call.subject.as_deref().map(verbatim)),
+        ("Operation", Some(verbatim(&call.operation))),
+        ("Resource", resources.map(|all| html! { @for arn in all { div { (resource(arn, aliases)) } } })),
+        ("Time", times::parse(Some(call.time.as_str())).map(times::exact)),
+        ("Request id", Some(verbatim(&call.request_id)).map(|id| html! { span.mono { (id) } })),
         ("Context", context.map(|all| html! {
-            @for (name, value) in all { div.small { span.muted { (verbatim(name)) " =" } " " (verbatim(text(value))) } }
+            @for (name, value) in all { div.small { span.muted { (verbatim(name)) " =" } " " (verbatim(value)) } }
         })),
-        ("Error", shown("Message").map(|message| html! { div.muted.small { (message) } })),
+        ("Error", call.message.as_deref().map(verbatim).map(|message| html! { div.muted.small { (message) } })),
     ];
     html! {
         (facts(rows.into_iter().filter_map(|(name, value)| Some((name, value?)))))
-        @if let Some(arn) = call["Principal"].as_str().filter(|_| visit.operator().is_ok()) {
+        @if let Some(arn) = call.principal.as_deref().filter(|_| visit.operator().is_ok()) {
             p { a href=(Link::to("/audit").with("principal", arn)) { "More calls of this caller" } }
         }
     }

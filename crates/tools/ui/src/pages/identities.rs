@@ -5,15 +5,16 @@ pub(crate) mod iam;
 mod identity;
 mod reach;
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::FoundIdentity;
 use keyward_commands::Request;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use self::iam::Reader;
 pub(crate) use self::identity::show;
 use crate::html::{AFTER, Follow, Link, Page, Section, Shell, Tone, account_of, badge, empty};
-use crate::html::{filters, input, items, live, notice, pager, principal, progress, select, table};
-use crate::html::{text, times, verbatim};
+use crate::html::{filters, input, live, notice, pager, principal, progress, select, table};
+use crate::html::{times, verbatim};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -56,38 +57,38 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
 async fn rows(visit: &Visit) -> Result<Markup, Problem> {
     let wanted = visit.param(WANTED).and_then(|wanted| wanted.parse().ok());
     let wanted = wanted.unwrap_or(ROWS).clamp(1, ROWS);
-    let request = Request::new("SearchIdentities")
-        .optional("Text", visit.param("search"))
-        .optional("IdentityKind", visit.param("kind"))
-        .optional("Marker", visit.param(AFTER))
-        .optional("MaxItems", Some(wanted));
+    let request = Request::new(calls::SearchIdentities)
+        .optional(p::Text, visit.param("search"))
+        .optional(p::IdentityKind, visit.param("kind"))
+        .optional(p::Marker, visit.param(AFTER))
+        .optional(p::MaxItems, Some(wanted));
     let analyst = visit.analyst()?;
     let found = analyst.call(request).await?;
-    let (all, marker) = (items(&found["Identities"]), found["Marker"].as_str());
+    let (all, marker) = (found.identities.as_slice(), found.marker.as_deref());
     let more = marker.filter(|_| all.len() < wanted);
     let more = more.map(|marker| visit.here().with(AFTER, marker).with(WANTED, wanted - all.len()));
     let has_certificates = analyst.profile.is_operator == Some(true);
     let columns = ["Name", "Kind", "State", "Created", "Certificate expires"];
     let own_account = account_of(visit.user().unwrap_or(analyst).arn());
-    let row = |row: &Value| {
+    let row = |row: &FoundIdentity| {
         vec![
             html! {
-                (principal(text(&row["Arn"]), own_account))
-                @if let Some(description) = row["Description"].as_str().filter(|it| !it.is_empty()) {
+                (principal(&row.arn, own_account))
+                @if let Some(description) = row.description.as_deref().filter(|it| !it.is_empty()) {
                     div.muted.small { (verbatim(description)) }
                 }
             },
             html! {
                 (kind_of(row))
-                @if let Some(home) = row["HomeRegion"].as_str().filter(|it| Some(*it) != visit.region()) { span.muted { " of " (verbatim(home)) } }
+                @if let Some(home) = row.home_region.as_deref().filter(|it| Some(*it) != visit.region()) { span.muted { " of " (verbatim(home)) } }
             },
             state(row),
-            html! { @if let Some(time) = times::parse(&row["CreationDate"]) { (times::relative(time, visit.now())) } },
-            expiry(visit, &row["CertificateExpiry"]),
+            html! { @if let Some(time) = times::parse(row.creation_date.as_deref()) { (times::relative(time, visit.now())) } },
+            expiry(visit, row.certificate_expiry.as_deref()),
         ]
     };
     let content = html! {
-        @for gap in items(&found["NotCovered"]) { (notice(Tone::Neutral, verbatim(text(gap)))) }
+        @for gap in &found.not_covered { (notice(Tone::Neutral, verbatim(gap))) }
         section.card {
             @if all.is_empty() && more.is_none() && visit.param(AFTER).is_none() {
                 (empty("No identity matches", "Try a shorter part of the name, or another kind."))
@@ -96,15 +97,15 @@ async fn rows(visit: &Visit) -> Result<Markup, Problem> {
             }
         }
         @match &more {
-            Some(more) => (progress(found["Searched"].as_f64(), html! { "Searching… " a href=(more) { "Continue" } })),
+            Some(more) => (progress(Some(found.searched), html! { "Searching… " a href=(more) { "Continue" } })),
             None => (pager(visit, marker)),
         }
     };
     Ok(live("identities", &more.map_or(Follow::Nothing, Follow::MoreRows), content))
 }
 
-fn kind_of(row: &Value) -> &str {
-    match text(&row["Kind"]) {
+fn kind_of(row: &FoundIdentity) -> &str {
+    match row.kind.as_str() {
         "user" => "User",
         "role" => "Role",
         "service" => "Service",
@@ -114,8 +115,8 @@ fn kind_of(row: &Value) -> &str {
     }
 }
 
-fn state(row: &Value) -> Markup {
-    match row["Enabled"].as_bool() {
+fn state(row: &FoundIdentity) -> Markup {
+    match row.enabled {
         Some(true) => badge(Tone::Good, "Enabled"),
         Some(false) => badge(Tone::Warning, "Disabled"),
         None => {
@@ -124,7 +125,7 @@ fn state(row: &Value) -> Markup {
     }
 }
 
-fn expiry(visit: &Visit, time: &Value) -> Markup {
+fn expiry(visit: &Visit, time: Option<&str>) -> Markup {
     match times::parse(time) {
         Some(time) if time - visit.now() < EXPIRES_SOON => {
             badge(Tone::Warning, times::relative(time, visit.now()))

@@ -9,15 +9,16 @@ pub(crate) mod listing;
 pub(crate) mod policy;
 pub(crate) mod usage;
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::FoundKey;
 use keyward_api::{Operation, check_state};
 use keyward_commands::Request;
 use keyward_model::KeyState;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use crate::actor::{Actor, May, Permissions};
 use crate::html::{Link, Page, Section, Tone, account_of, badge, choices};
-use crate::html::{items, notice, prose, text, times, verbatim};
+use crate::html::{notice, prose, times, verbatim};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -61,7 +62,7 @@ pub(crate) struct Key {
     /// The id, or the ARN if a credential of the console is of another account. For calls and commands.
     pub reference: String,
     /// As `SearchKeys` returns it. What the caller may not see is absent.
-    pub row: Value,
+    pub row: FoundKey,
     /// What the Region does not know about the last use.
     pub gaps: Vec<String>,
     /// The user's.
@@ -74,9 +75,9 @@ impl Key {
         let user = visit.user();
         // Each account has its own aliases.
         let account = user.as_ref().ok().and_then(|user| account_of(user.arn()));
-        let request = Request::new("SearchKeys")
-            .with("KeyId", name)
-            .optional("Account", account.filter(|_| name.starts_with("alias/")));
+        let request = Request::new(calls::SearchKeys)
+            .with(p::KeyId, name)
+            .optional(p::Account, account.filter(|_| name.starts_with("alias/")));
         let found =
             visit.analyst()?.call(request).await.map_err(|problem| match problem.code() {
                 Some("NotFoundException") => {
@@ -84,18 +85,18 @@ impl Key {
                 }
                 _ => problem,
             })?;
-        let row = items(&found["Keys"]).first().cloned();
+        let row = found.keys.first().cloned();
         let row = row.ok_or_else(|| Problem::not_found(format!("There is no key {name}.")))?;
-        let arn = text(&row["KeyArn"]).to_owned();
+        let arn = row.key_arn.to_owned();
         let permissions = match user {
             Ok(user) => user.permissions(Some(&arn), &ACTIONS).await,
             Err(problem) => Err(problem),
         };
         Ok(Self {
-            id: text(&row["KeyId"]).to_owned(),
+            id: row.key_id.to_owned(),
             account: account_of(&arn).unwrap_or_default().to_owned(),
             reference: reference(visit, &row).to_owned(),
-            gaps: items(&found["NotCovered"]).iter().map(|gap| text(gap).to_owned()).collect(),
+            gaps: found.not_covered,
             arn,
             row,
             permissions,
@@ -104,12 +105,12 @@ impl Key {
 
     /// Returns the first alias, or else the id.
     pub fn name(&self) -> &str {
-        self.row["Aliases"][0].as_str().unwrap_or(&self.id)
+        self.row.aliases().first().unwrap_or(&self.id)
     }
 
     /// Returns nothing if the caller may not describe the key.
     pub fn state(&self) -> Option<KeyState> {
-        KeyState::named(text(&self.row["KeyState"]))
+        KeyState::named(self.row.key_state.as_deref().unwrap_or_default())
     }
 
     pub fn link(&self) -> Link {
@@ -131,7 +132,7 @@ impl Key {
         match self.permissions.as_ref().map(|permissions| permissions.of(action)) {
             Err(problem) => May::No(problem.message().to_owned()),
             Ok(may) if may.is_allowed() && !self.state_allows(action) => {
-                let state = state_label(text(&self.row["KeyState"])).1;
+                let state = state_label(self.row.key_state.as_deref().unwrap_or_default()).1;
                 May::No(format!("The key's state does not allow it: {state}."))
             }
             Ok(may) => may,
@@ -185,26 +186,26 @@ impl Key {
 
     fn badges(&self, visit: &Visit) -> Markup {
         html! {
-            @if let Some(state) = self.row["KeyState"].as_str() { (state_badge(state)) }
-            @if let Some(date) = times::parse(&self.row["DeletionDate"]) {
+            @if let Some(state) = self.row.key_state.as_deref() { (state_badge(state)) }
+            @if let Some(date) = times::parse(self.row.deletion_date.as_deref()) {
                 span.muted.small { "Will be deleted " (times::relative(date, visit.now())) }
             }
-            @if self.row["MultiRegion"] == true { (badge(Tone::Info, "Multi-Region")) }
-            @if self.row["KeyManager"] == "AWS" { (badge(Tone::Neutral, "Managed by a service")) }
+            @if self.row.multi_region == Some(true) { (badge(Tone::Info, "Multi-Region")) }
+            @if self.row.key_manager.as_deref() == Some("AWS") { (badge(Tone::Neutral, "Managed by a service")) }
         }
     }
 }
 
 /// Returns the shortest name under which all credentials of the console find a key of `SearchKeys`.
-pub(crate) fn reference<'a>(visit: &Visit, row: &'a Value) -> &'a str {
-    let arn = text(&row["KeyArn"]);
+pub(crate) fn reference<'a>(visit: &Visit, row: &'a FoundKey) -> &'a str {
+    let arn = row.key_arn.as_str();
     let is_own = visit.actors().all(|(actor, _)| account_of(actor.arn()) == account_of(arn));
-    if is_own { text(&row["KeyId"]) } else { arn }
+    if is_own { row.key_id.as_str() } else { arn }
 }
 
 /// Shows the beginning of the description of a key of `SearchKeys`.
-pub(crate) fn description(row: &Value) -> Markup {
-    let whole = text(&row["Description"]);
+pub(crate) fn description(row: &FoundKey) -> Markup {
+    let whole = row.description.as_deref().unwrap_or_default();
     match whole.char_indices().nth(DESCRIPTION_CHARS_SHOWN) {
         Some((end, _)) => html! { (verbatim(&whole[..end])) "…" },
         None => verbatim(whole),
@@ -234,21 +235,21 @@ pub(crate) fn pair(name: &str, value: &str) -> Markup {
 }
 
 /// Returns whether `SearchKeys` has left out what this permission would show.
-pub(crate) fn is_hidden(row: &Value, permission: &str) -> bool {
-    items(&row["Hidden"]).iter().any(|hidden| hidden == permission)
+pub(crate) fn is_hidden(row: &FoundKey, permission: &str) -> bool {
+    row.hidden.iter().any(|hidden| hidden == permission)
 }
 
 /// Shows the last use of a key of `SearchKeys`.
-pub(crate) fn last_use(visit: &Visit, row: &Value) -> Markup {
+pub(crate) fn last_use(visit: &Visit, row: &FoundKey) -> Markup {
     html! {
-        @match times::parse(&row["LastUsed"]) {
+        @match times::parse(row.last_used.as_deref()) {
             Some(last) => {
-                @if row["LastUsedIsHour"] == true {
+                @if row.last_used_is_hour == Some(true) {
                     (times::hour(last, visit.now()))
                 } @else {
                     (times::relative(last, visit.now()))
                 }
-                " " span.muted.small.nowrap { (text(&row["LastOperation"])) }
+                " " span.muted.small.nowrap { (row.last_operation.as_deref().unwrap_or_default()) }
             },
             None if is_hidden(row, "kms:GetKeyLastUsage") => span.muted { "Hidden" },
             None => span.muted.nowrap { "None recorded" },

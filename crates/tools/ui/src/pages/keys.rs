@@ -3,17 +3,16 @@
 pub(crate) mod create;
 pub(crate) mod types;
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::FoundKey;
 use keyward_commands::Request;
 use keyward_model::KeyState;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::key::{description, gaps, last_use, pair, reference, state_badge, state_label};
 use crate::actor::May;
 use crate::html::{AFTER, Follow, Link, Page, Section, Shell, account_of, empty, filters, input};
-use crate::html::{
-    Tone, badge, items, key_name, live, or_why, pager, progress, select, table, text, times,
-};
+use crate::html::{Tone, badge, key_name, live, or_why, pager, progress, select, table, times};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -71,13 +70,13 @@ impl<'a> Search<'a> {
             || self.unused_since.is_some()
     }
 
-    fn request(&self) -> Request {
-        Request::new("SearchKeys")
-            .optional("Text", self.text)
+    fn request(&self) -> Request<calls::SearchKeys> {
+        Request::new(calls::SearchKeys)
+            .optional(p::Text, self.text)
             .tag_filter(self.tag)
-            .optional("KeyState", self.state)
-            .optional("UsedSince", self.used_since.as_ref())
-            .optional("UnusedSince", self.unused_since.as_ref())
+            .optional(p::KeyState, self.state)
+            .optional(p::UsedSince, self.used_since.as_ref())
+            .optional(p::UnusedSince, self.unused_since.as_ref())
     }
 
     fn command(&self) -> Shell {
@@ -148,24 +147,24 @@ async fn results(visit: &Visit, search: &Search<'_>) -> Result<Markup, Problem> 
     let before = before.unwrap_or(0).min(ROWS - 1);
     let request = search
         .request()
-        .optional("Marker", visit.param(FROM).or(visit.param(AFTER)))
-        .optional("MaxItems", Some(ROWS - before));
+        .optional(p::Marker, visit.param(FROM).or(visit.param(AFTER)))
+        .optional(p::MaxItems, Some(ROWS - before));
     let found = analyst.call(request).await?;
-    let (keys, marker) = (items(&found["Keys"]), found["Marker"].as_str());
+    let (keys, marker) = (found.keys.as_slice(), found.marker.as_deref());
     let count = before + keys.len();
     let more = marker.filter(|_| count < ROWS);
     let more = more.map(|marker| visit.here().with(FROM, marker).with(FOUND, count));
     let is_later = visit.param(AFTER).is_some();
     let columns = ["Key", "State", "Type", "Tags", "Last use", "Created"];
     let content = html! {
-        (gaps(items(&found["NotCovered"]).iter().map(text)))
+        (gaps(found.not_covered.iter().map(String::as_str)))
         @if count > 0 {
             section.card.keys { (table(&columns, keys.iter().map(|key| row(visit, key)))) }
         } @else if more.is_none() {
             section.card { (nothing(search.has_filter(), is_later)) }
         }
         @if let Some(more) = &more {
-            (progress(found["Searched"].as_f64(), html! { "Searching… " a href=(more) { "Continue" } }))
+            (progress(Some(found.searched), html! { "Searching… " a href=(more) { "Continue" } }))
         } @else {
             (pager(visit, marker))
         }
@@ -185,37 +184,37 @@ fn nothing(has_filter: bool, is_later: bool) -> Markup {
     }
 }
 
-fn row(visit: &Visit, key: &Value) -> Vec<Markup> {
-    let aliases = items(&key["Aliases"]);
-    let account = account_of(text(&key["KeyArn"]));
+fn row(visit: &Visit, key: &FoundKey) -> Vec<Markup> {
+    let aliases = key.aliases();
+    let account = account_of(&key.key_arn);
     let usual = visit.actors().next().and_then(|(actor, _)| account_of(actor.arn()));
-    let tags = key["Tags"].as_object();
+    let tags = key.tags.as_ref();
     let further_tags = tags.map_or(0, |tags| tags.len().saturating_sub(TAGS_SHOWN));
     vec![
         html! {
-            (key_name(reference(visit, key), aliases.first().map(text)))
+            (key_name(reference(visit, key), aliases.first().map(String::as_str)))
             @if aliases.len() > 1 { " " span.muted.small { "and " (aliases.len() - 1) " more" } }
             @if let Some(account) = account.filter(|_| account != usual) {
                 " " span.muted.small.nowrap { (account) }
             }
-            @if key["MultiRegion"] == true { " " (badge(Tone::Info, "Multi-Region")) }
+            @if key.multi_region == Some(true) { " " (badge(Tone::Info, "Multi-Region")) }
             div.muted.small { (description(key)) }
         },
-        key["KeyState"].as_str().map(state_badge).unwrap_or_default(),
+        key.key_state.as_deref().map(state_badge).unwrap_or_default(),
         html! {
-            (types::spec_label(text(&key["KeySpec"])))
-            div.muted.small { (types::usage_label(text(&key["KeyUsage"]))) }
+            (types::spec_label(key.key_spec.as_deref().unwrap_or_default()))
+            div.muted.small { (types::usage_label(key.key_usage.as_deref().unwrap_or_default())) }
         },
         html! {
             @if let Some(tags) = tags.filter(|tags| !tags.is_empty()) {
                 div.line {
-                    @for (name, value) in tags.iter().take(TAGS_SHOWN) { (pair(name, text(value))) }
+                    @for (name, value) in tags.iter().take(TAGS_SHOWN) { (pair(name, value)) }
                     @if further_tags > 0 { span.muted.small { "and " (further_tags) " more" } }
                 }
             }
         },
         html! { div.last-use { (last_use(visit, key)) } },
-        times::parse(&key["CreationDate"])
+        times::parse(key.creation_date.as_deref())
             .map(|at| times::relative(at, visit.now()))
             .unwrap_or_default(),
     ]

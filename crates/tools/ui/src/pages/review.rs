@@ -1,6 +1,7 @@
 //! The access review of an account, as a file.
 
 use http::StatusCode;
+use keyward_api::actions::{calls, parameters as p};
 use keyward_commands::Request;
 use keyward_commands::audit::review::Review;
 use maud::html;
@@ -91,7 +92,8 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
 pub(crate) async fn download(visit: &Visit) -> Outcome {
     let since = times::rfc3339(Period::of(visit, Period::QUARTER)?.since(visit.now()));
     let account = Some(visit.field("account")).filter(|account| !account.is_empty());
-    let request = Request::new("ReviewAccess").with("Since", &since).optional("Account", account);
+    let request =
+        Request::new(calls::ReviewAccess).with(p::Since, &since).optional(p::Account, account);
     let running = visit.console.review.begin()?;
     let mut advance = |keys, step| running.advance(keys, step);
     let review = Review::fetch(visit.analyst()?.client()?, request, &mut advance).await?;

@@ -4,16 +4,17 @@ pub(crate) mod question;
 
 use keyward_api::Operation;
 use keyward_api::actions::ACTIONS;
+use keyward_api::responses::Simulated;
+use keyward_model::Reason;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use self::question::{Question, read_context};
-use super::explanation::findings::{decisive, findings_of};
+use super::explanation::findings::{decisive, simulated};
 use super::explanation::policies::Decision;
 use super::explanation::{Aliases, aliases, reasons, resource};
 use super::identities::iam::Reader;
 use crate::html::{Link, Page, Section, Shell, Tone, account_of, card, empty, input};
-use crate::html::{principal, text, verbatim};
+use crate::html::{principal, verbatim};
 use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
@@ -46,10 +47,11 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
         Ok(answer) => answer,
         Err(problem) => return failed(page, in_words_of_form(problem)),
     };
-    let (findings, deciding) = (findings_of(&answer), decisive(&answer));
+    let findings = simulated(&answer);
+    let deciding = decisive(&findings);
     let decision = Decision {
-        principal: text(&answer["Principal"]),
-        resource: answer["Resource"].as_str(),
+        principal: answer.principal.as_str(),
+        resource: Some(answer.resource.as_str()),
         recorded: None,
         now: Some(&deciding),
     };
@@ -58,7 +60,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     let result = html! {
         section.card {
             (verdict(&answer, &aliases, own))
-            (reasons(&findings, text(&answer["Remedy"])))
+            (reasons(&findings, answer.remedy.as_str()))
         }
         (policies)
     };
@@ -67,11 +69,11 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
 
 /// The Region's messages name the options of the command.
 fn in_words_of_form(problem: Problem) -> Problem {
-    match problem.message() {
-        message if message.starts_with("this action needs a key") => {
+    match problem.reason() {
+        Reason::NeedsKey => {
             Problem::invalid("This action needs a key. Enter its alias, id or ARN.")
         }
-        message if message.starts_with("only a token can call") => Problem::invalid(
+        Reason::NeedsToken => Problem::invalid(
             "Only a token can make this call. Name its role as the principal, and add its subject \
              to the context, as in issuer.example:sub=SUBJECT.",
         ),
@@ -79,17 +81,17 @@ fn in_words_of_form(problem: Problem) -> Problem {
     }
 }
 
-fn verdict(answer: &Value, aliases: &Aliases, own: &str) -> Markup {
-    let is_allowed = answer["Allowed"] == true;
+fn verdict(answer: &Simulated, aliases: &Aliases, own: &str) -> Markup {
+    let is_allowed = answer.allowed;
     let tone = if is_allowed { Tone::Good } else { Tone::Bad };
     html! {
         div.verdict.(tone.class()) role="status" {
             h2 { @if is_allowed { "Allowed" } @else { "Denied" } }
             p {
-                (principal(text(&answer["Principal"]), account_of(own)))
+                (principal(&answer.principal, account_of(own)))
                 @if is_allowed { " may call " } @else { " cannot call " }
-                strong { (verbatim(text(&answer["Action"]))) }
-                @if answer["Resource"] != "*" { " on " (resource(text(&answer["Resource"]), aliases)) }
+                strong { (verbatim(&answer.action)) }
+                @if answer.resource != "*" { " on " (resource(answer.resource.as_str(), aliases)) }
                 "."
             }
         }

@@ -4,7 +4,7 @@
 use std::path::Path;
 use std::time::Duration;
 
-use keyward_client::{Client, ClientConfig, Retry};
+use keyward_client::{Client, ClientConfig};
 use keyward_env::{Env, RealEnv};
 use keyward_node::{Config, Overrides, RunMode};
 use keyward_proto::v1;
@@ -87,9 +87,7 @@ async fn test_page(
     let ends = RealEnv.boot_now() + PATIENCE;
     loop {
         let request = v1::TestKeyMaterialsRequest { marker: marker.clone() };
-        let call = client.snapshot(Retry::Safe, request, |mut c, r| async move {
-            c.test_key_materials(r).await
-        });
+        let call = client.call(request);
         match call.await {
             Ok(page) => return Ok(page),
             Err(error)

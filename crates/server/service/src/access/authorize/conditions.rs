@@ -4,6 +4,7 @@
 use std::cell::Cell;
 use std::collections::BTreeMap;
 
+use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Handler, Write};
 use keyward_api::{ActionRequest, Request, Value as Member};
 use keyward_audit::ClientDetails;
@@ -526,24 +527,24 @@ impl Context for ActionParameters<'_> {
     fn values(&self, key: &C, visit: Visit<'_>) {
         let Self { request, action, target, tags } = *self;
         match key {
-            C::ExternalId => texts(request.get("ExternalId"), visit),
-            C::RoleSessionName => texts(request.get("RoleSessionName"), visit),
-            C::TransitiveTagKeys => texts(request.list("TransitiveTagKeys"), visit),
+            C::ExternalId => texts(request.get(p::ExternalId), visit),
+            C::RoleSessionName => texts(request.get(p::RoleSessionName), visit),
+            C::TransitiveTagKeys => texts(request.list(p::TransitiveTagKeys), visit),
             C::PolicyArn
                 if matches!(
                     request.action.handler,
                     Handler::Write(_, Write::Attach | Write::Detach)
                 ) =>
             {
-                texts(request.get("PolicyArn"), visit)
+                texts(request.get(p::PolicyArn), visit)
             }
             C::PermissionsBoundary if has_boundary_key(action) => texts(
-                request.get("PermissionsBoundary").or_else(|| target?.boundary.as_deref()),
+                request.get(p::PermissionsBoundary).or_else(|| target?.boundary.as_deref()),
                 visit,
             ),
             C::RequestTag(name) => named(tags, name, visit),
             C::TagKeys => {
-                texts(tags.keys().map(String::as_str).chain(request.list("TagKeys")), visit)
+                texts(tags.keys().map(String::as_str).chain(request.list(p::TagKeys)), visit)
             }
             _ => {}
         }

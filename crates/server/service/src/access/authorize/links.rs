@@ -74,7 +74,7 @@ impl Check<'_> {
         let Some(reason) = self.link_denial().filter(|_| explanation.allowed) else {
             return explanation;
         };
-        let finding = |text| Finding { side: Side::Caller, text };
+        let finding = |text| Finding::plain(Side::Caller, text);
         Explanation {
             allowed: false,
             conditional: false,

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::LazyLock;
 
-use keyward_model::{EntityKind, KmsError, SERVICE_ARN_PREFIX};
+use keyward_model::{EntityKind, KmsError, Reason, SERVICE_ARN_PREFIX};
 use keyward_policy::{PolicyKind, PrincipalName, is_aws_service};
 use keyward_state::{BoundPolicy, Document, Entity, HomeId, RegionVersion, State};
 
@@ -82,6 +82,7 @@ pub(crate) fn bind(
                 &document.text()[named.span.clone()],
                 named.position
             ))
+            .about(Reason::PolicyLine, named.position.line)
         })?;
         let allowed = entities.into_iter().filter(|_| named.is_allowed);
         principals.extend(allowed.map(|entity| (entity.id.clone(), entity.arn.clone())));

@@ -51,11 +51,11 @@ pub(crate) fn detect<'a, T>(
 fn finding(side: Side) -> Finding {
     let text = "A condition tests a tag or a context name that exists in two spellings, such as \
                 env and ENV. That denies the request.";
-    Finding { side, text: text.to_owned() }
+    Finding::plain(side, text.to_owned())
 }
 
 pub(super) fn explanation(side: Side) -> Explanation {
-    let remedy = Finding { side, text: "Remove one of the two spellings.".to_owned() };
+    let remedy = Finding::plain(side, "Remove one of the two spellings.".to_owned());
     Explanation { allowed: false, conditional: false, findings: vec![finding(side)], remedy }
 }
 

@@ -4,9 +4,11 @@ use std::collections::BTreeMap;
 
 use keyward_api::Operation;
 use keyward_api::actions::Action;
+use keyward_api::responses::Simulation;
 use keyward_audit::RecordedToken;
+use keyward_model::stored_texts;
 use keyward_policy::ASSUME_ROLE_WITH_WEB_IDENTITY;
-use serde_json::{Value as Json, json};
+use serde_json::Value as Json;
 
 use crate::resolve::via_service;
 
@@ -19,22 +21,15 @@ const CONDITION_KEYS: [(&str, &str); 5] = [
     ("roleSessionName", "sts:RoleSessionName"),
 ];
 
-/// Returns the action and the resource in the message of a denial.
-fn denied(message: &str) -> Option<(&str, Option<&str>)> {
-    let (_, rest) = message.strip_prefix("User: ")?.split_once(' ')?;
-    let (action, rest) = rest.strip_prefix("is not authorized to perform: ")?.split_once(' ')?;
-    Some((action, rest.strip_prefix("on resource: ").and_then(|rest| rest.split(' ').next())))
-}
-
 /// Returns `None` if no policy has decided the call, or if the record lacks its resource.
-pub(super) fn simulation(record: &Json) -> Option<Json> {
+pub(super) fn simulation(record: &Json) -> Option<Simulation> {
     let (data, parameters) = (&record["additionalEventData"], &record["requestParameters"]);
     let name = record["eventName"].as_str()?;
     if name == "AuthorizeRequest" || (data["denial"].is_null() && data["allowedBy"].is_null()) {
         return None;
     }
     let operation = Operation::named(name);
-    let (action, named) = match record["errorMessage"].as_str().and_then(denied) {
+    let (action, named) = match record["errorMessage"].as_str().and_then(stored_texts::denied) {
         Some(denied) => denied,
         None if let Some(operation) = operation => (*operation.actions().first()?, None),
         None => (Action::named(name)?.permission, None),
@@ -44,22 +39,27 @@ pub(super) fn simulation(record: &Json) -> Option<Json> {
         ASSUME_ROLE_WITH_WEB_IDENTITY => role,
         _ => record["userIdentity"]["arn"].as_str(),
     };
-    let mut simulation = json!({"Principal": principal?, "ActionName": action});
+    let mut simulation = Simulation {
+        principal: principal?.to_owned(),
+        action_name: action.to_owned(),
+        context: context(record, action, operation),
+        ..Simulation::default()
+    };
     let keys = record["resources"].as_array()?;
     let key = if action == "kms:ReEncryptTo" { keys.last() } else { keys.first() };
     let checked = Operation::ALL.iter().find(|one| one.actions().contains(&action));
     match (checked, named) {
         (Some(Operation::RetireGrant), _) => return None,
         (Some(_), Some(alias)) if alias.contains(":alias/") => {
-            simulation["ResourceArn"] = alias.into();
+            simulation.resource_arn = Some(alias.to_owned());
         }
         (Some(checked), _) if checked.has_key() => {
-            simulation["KeyId"] = named.or_else(|| key?["ARN"].as_str())?.into();
+            simulation.key_id = Some(named.or_else(|| key?["ARN"].as_str())?.to_owned());
         }
         (Some(_), _) => {}
-        (None, _) => simulation["ResourceArn"] = named.or(role)?.into(),
+        (None, _) => simulation.resource_arn = Some(named.or(role)?.to_owned()),
     }
-    simulation["Context"] = json!(context(record, action, operation));
+
     Some(simulation)
 }
 
@@ -105,6 +105,8 @@ fn context(record: &Json, action: &str, operation: Option<Operation>) -> BTreeMa
 
 #[cfg(test)]
 mod tests {
+    use serde_json::json;
+
     use super::*;
 
     #[test]
@@ -127,6 +129,6 @@ mod tests {
             "KeyId": "to",
             "Context": {"kms:EncryptionContext:b": "2"},
         });
-        assert_eq!(simulation(&record), Some(expected));
+        assert_eq!(json!(simulation(&record)), expected);
     }
 }

@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::Duration;
 
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::MadeCalls;
 use keyward_api::{Operation, Plane};
 use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, PrincipalArn};
 use keyward_usage::{Counts, Grouping, Hour, Series};
-use serde_json::{Value as Json, json};
 
 use super::group_of;
 use crate::analysis::Analyses;
@@ -87,18 +88,17 @@ impl Calls {
         )
     }
 
-    pub(super) fn to_json(&self) -> Json {
-        let show = |(operation, Total { counts, last, last_denied }): (&Operation, &Total)| {
-            json!({
-                "Operation": operation.name(),
-                "Group": group_of(*operation),
-                "Calls": all_of(*counts),
-                "Succeeded": counts.succeeded,
-                "Denied": counts.denied,
-                "LastHour": last.map(|hour| hour.to_string()),
-                "LastDeniedHour": last_denied.map(|hour| hour.to_string()),
-            })
-        };
+    pub(super) fn by_operation(&self) -> Vec<MadeCalls> {
+        let show =
+            |(operation, Total { counts, last, last_denied }): (&Operation, &Total)| MadeCalls {
+                operation: operation.name().to_owned(),
+                group: group_of(*operation).to_owned(),
+                calls: all_of(*counts),
+                succeeded: counts.succeeded,
+                denied: counts.denied,
+                last_hour: last.map(|hour| hour.to_string()),
+                last_denied_hour: last_denied.map(|hour| hour.to_string()),
+            };
         self.0.iter().map(show).collect()
     }
 }
@@ -129,11 +129,11 @@ impl KeyCalls {
         }
     }
 
-    /// Adds the members that say what a response knows about calls.
-    pub(in crate::analysis) fn describe(calls: Option<&Self>, response: &mut Json) {
-        response["UsageHidden"] = calls.is_none().into();
-        response["Since"] = calls.map(|calls| calls.hours.start.to_string()).into();
-        response["NotCovered"] = calls.map_or(&[][..], |calls| &calls.not_covered).into();
+    /// Returns the start of the period, and what its calls lack.
+    pub(in crate::analysis) fn coverage(calls: Option<&Self>) -> (Option<String>, Vec<String>) {
+        calls
+            .map(|calls| (Some(calls.hours.start.to_string()), calls.not_covered.clone()))
+            .unwrap_or_default()
     }
 }
 
@@ -156,7 +156,7 @@ impl<E: Env> Analyses<E> {
         is_allowed: bool,
     ) -> Result<Option<KeyCalls>, KmsError> {
         let end = self.usage.usage_query(Grouping::Principal)?.hours.end;
-        let until = ctx.time("Until")?.map_or(end, Hour::at_or_after).min(end);
+        let until = ctx.time(p::Until)?.map_or(end, Hour::at_or_after).min(end);
         let (hours, removed) =
             ctx.period(&(Hour(until.0.saturating_sub(DEFAULT_HOURS + 1))..end))?;
         if !is_allowed {

@@ -3,9 +3,9 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use keyward_api::actions::parameters as p;
 use keyward_model::{AccountId, EntityKind, KmsError};
 use keyward_state::{BoundPolicy, Key};
-use serde_json::{Value as Json, json};
 
 use super::calls::{Calls, KeyCalls};
 use crate::access::authorize::Requester;
@@ -107,23 +107,23 @@ impl Analysis {
         all
     }
 
-    /// Returns the requested page, with the rows in its member `name`. `row` returns `None` for a
+    /// Returns the requested page, its marker, and the share searched. `row` returns `None` for a
     /// subject that is not listed. A marker never names a subject that must stay secret.
-    pub(in crate::analysis) fn page_of<'a>(
+    pub(in crate::analysis) fn page_of<'a, Row>(
         &self,
-        (name, marker_kind): (&str, char),
+        marker_kind: char,
         subjects: &[Subject<'a>],
-        mut row: impl FnMut(&Subject<'a>) -> Option<Json>,
-    ) -> Result<Json, KmsError> {
+        mut row: impl FnMut(&Subject<'a>) -> Option<Row>,
+    ) -> Result<(Vec<Row>, Option<String>, f64), KmsError> {
         let mut first = 0;
-        if let Some(after) = resolve::marker::<String>(marker_kind, self.request.get("Marker"))? {
+        if let Some(after) = resolve::marker::<String>(marker_kind, self.request.get(p::Marker))? {
             let parts =
                 after.split_once(' ').and_then(|(rank, arn)| Some((rank.parse().ok()?, arn)));
             let (rank, arn): (u32, _) = parts.ok_or_else(resolve::invalid_marker)?;
             first = subjects
                 .partition_point(|one| (Reverse(one.rank()), &*one.arn) <= (Reverse(rank), arn));
         }
-        let limit = self.request.number("MaxItems").unwrap_or(PAGE_ROWS) as usize;
+        let limit = self.request.number(p::MaxItems).unwrap_or(PAGE_ROWS) as usize;
         let (mut rows, mut last, mut has_more) = (Vec::new(), None, false);
         for (index, subject) in self.until_late(subjects.iter().enumerate().skip(first)) {
             let is_over = last.is_some() && !self.has_time();
@@ -144,6 +144,6 @@ impl Analysis {
             resolve::marker_of(marker_kind, &format!("{} {}", subject.rank(), subject.arn))
         });
         let searched = last.map_or(1.0, |last| count(&subjects[..=last]) / (count(subjects) + 1.0));
-        Ok(json!({name: rows, "Marker": marker, "Searched": searched}))
+        Ok((rows, marker, searched))
     }
 }

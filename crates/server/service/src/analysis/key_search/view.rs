@@ -3,11 +3,11 @@
 use std::cell::OnceCell;
 
 use keyward_api::Operation;
+use keyward_api::responses::FoundKey;
 use keyward_model::{AliasName, KeyId, KeyState, Timestamp, key_arn};
 use keyward_policy::GrantUse;
 use keyward_state::{Key, KeyUse};
 use keyward_usage::Hour;
-use serde_json::{Value as Json, json};
 
 use crate::access::authorize::conditions::NO_CONTEXT;
 use crate::identities::context::{ActionContext, date};
@@ -161,44 +161,46 @@ impl View<'_> {
         *self.last_use.get()?
     }
 
-    pub(super) fn to_json(&self) -> Json {
+    pub(super) fn shown(&self) -> FoundKey {
         let (viewer, key, state) = (self.viewer, self.key, self.viewer.ctx.state);
-        let mut shown = json!({
-            "KeyId": key.id.to_string(),
-            "KeyArn": self.arn(),
-            "Account": key.account.to_string(),
-        });
+        let mut shown = FoundKey {
+            key_id: key.id.to_string(),
+            key_arn: self.arn().to_owned(),
+            account: key.account.to_string(),
+            ..FoundKey::default()
+        };
         let lists_aliases = viewer.lists_aliases && viewer.owns(key);
         if lists_aliases || viewer.reports(key) {
-            shown["Aliases"] = self.aliases().map(AliasName::as_str).collect();
+            shown.aliases = Some(self.aliases().map(|alias| alias.as_str().to_owned()).collect());
         }
         if let Some(key_state) = self.state() {
-            shown["KeyState"] = key_state.name().into();
+            shown.key_state = Some(key_state.name().into());
         }
         if self.is_described() {
             let multi_region = state.multi_region(&key.id);
-            shown["Description"] = key.description.as_str().into();
-            shown["KeySpec"] = key.key_type.spec.name().into();
-            shown["KeyUsage"] = key.key_type.usage.name().into();
-            shown["Origin"] = key.key_type.origin.name().into();
-            shown["KeyManager"] = if state.is_aws_managed(key) { "AWS" } else { "CUSTOMER" }.into();
-            shown["MultiRegion"] = multi_region.is_some_and(|row| row.replication.is_some()).into();
-            shown["CreationDate"] = date(key.created).into();
+            shown.description = Some(key.description.to_string());
+            shown.key_spec = Some(key.key_type.spec.name().into());
+            shown.key_usage = Some(key.key_type.usage.name().into());
+            shown.origin = Some(key.key_type.origin.name().into());
+            shown.key_manager =
+                Some(if state.is_aws_managed(key) { "AWS" } else { "CUSTOMER" }.into());
+            shown.multi_region = Some(multi_region.is_some_and(|row| row.replication.is_some()));
+            shown.creation_date = date(key.created);
             if let Some(deletion) = key.deletion_date {
-                shown["DeletionDate"] = date(deletion).into();
+                shown.deletion_date = date(deletion);
             }
         }
         if self.has_tags() {
-            shown["Tags"] = json!(key.tags);
+            shown.tags = Some(key.tags.clone());
         }
         match self.last_use() {
             Some(LastUse::Exact(used)) => {
-                shown["LastUsed"] = date(used.at).into();
-                shown["LastOperation"] = used.operation.name().into();
+                shown.last_used = date(used.at);
+                shown.last_operation = Some(used.operation.name().into());
             }
             Some(LastUse::During(hour)) => {
-                shown["LastUsed"] = date(hour.time()).into();
-                shown["LastUsedIsHour"] = true.into();
+                shown.last_used = date(hour.time());
+                shown.last_used_is_hour = Some(true);
             }
             Some(LastUse::Never) | None => {}
         }
@@ -208,7 +210,8 @@ impl View<'_> {
             (self.has_tags(), "kms:ListResourceTags"),
             (self.last_use().is_some(), "kms:GetKeyLastUsage"),
         ];
-        shown["Hidden"] = permissions.iter().filter(|one| !one.0).map(|one| one.1).collect();
+        shown.hidden =
+            permissions.iter().filter(|one| !one.0).map(|one| one.1.to_owned()).collect();
         shown
     }
 }

@@ -2,17 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use keyward_api::actions::ACTIONS;
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::actions::{ACTIONS, Approval};
+use keyward_api::responses::Simulated;
 use keyward_api::{Operation, check_state, check_usage};
-use keyward_model::{EntityKind, KmsError, SERVICE_ARN_PREFIX};
+use keyward_model::ground::Part;
+use keyward_model::{EntityKind, KmsError, Reason, SERVICE_ARN_PREFIX};
 use keyward_policy::{
-    ASSUME_ROLE_WITH_WEB_IDENTITY, Budget, ConditionKey, GrantConstraint, GrantOperations,
-    GrantUse, PrincipalName,
+    ASSUME_ROLE_WITH_WEB_IDENTITY, Budget, ConditionKey, Finding, GrantConstraint, GrantOperations,
+    GrantUse, PrincipalName, Side,
 };
 use keyward_state::{Entity, Key};
-use serde_json::{Value as Json, json};
 
-use super::{Analysis, findings};
+use super::Analysis;
 use crate::access::authorize::Check;
 use crate::access::authorize::conditions::Assumptions;
 use crate::access::authorize::spellings::could;
@@ -26,7 +29,7 @@ impl Analysis {
     pub(in crate::analysis) fn simulated_principal(
         &self,
     ) -> Result<(&Entity, Option<&str>), KmsError> {
-        let (text, state) = (self.request.text("Principal"), &self.state);
+        let (text, state) = (self.request.text(p::Principal), &self.state);
         let (entity, session_arn) = match (text.split_once('/'), PrincipalName::parse_aws(text)) {
             (Some(("user", name)), _) => {
                 (state.entity_named(EntityKind::User, self.account, name), None)
@@ -55,8 +58,8 @@ impl Analysis {
 
     fn assumptions(&self, key: Option<(Operation, &Key)>) -> Result<Assumptions<'_>, KmsError> {
         let mut values = Vec::new();
-        let issuer = self.request.pairs("Context").find_map(|(name, _)| name.strip_suffix(":sub"));
-        for (name, value) in self.request.pairs("Context") {
+        let issuer = self.request.pairs(p::Context).find_map(|(name, _)| name.strip_suffix(":sub"));
+        for (name, value) in self.request.pairs(p::Context) {
             let known = ConditionKey::parse(name).filter(|key| {
                 !matches!(key, ConditionKey::Other(_))
                     || key.is_supported_claim()
@@ -72,7 +75,7 @@ impl Analysis {
             ));
         }
         // What a call without optional parameters would have.
-        let name = self.request.text("KeyId");
+        let name = self.request.text(p::KeyId);
         let mut defaults =
             Vec::from_iter(name.find("alias/").map(|at| (ConditionKey::RequestAlias, &name[at..])));
         defaults.extend(key.and_then(|(operation, key)| {
@@ -96,7 +99,7 @@ impl Analysis {
         Ok(Assumptions([values, defaults].concat()))
     }
 
-    pub(crate) fn simulate(&self) -> Result<Json, KmsError> {
+    pub(crate) fn simulate(&self) -> Result<ActionResponse, KmsError> {
         let ((entity, session_arn), (operation, action)) =
             (self.simulated_principal()?, self.action()?);
         crate::identities::permissions::require_own_permission(action)?;
@@ -109,40 +112,42 @@ impl Analysis {
         let default = if presents_token { &entity.arn } else { "*" };
         let resource = key
             .as_ref()
-            .map_or(self.request.get("ResourceArn").unwrap_or(default), |(.., arn)| arn);
+            .map_or(self.request.get(p::ResourceArn).unwrap_or(default), |(.., arn)| arn);
         if presents_token && (token.is_none() || resource != entity.arn) {
             return Err(KmsError::validation(format!(
                 "only a token can call {action}: name the role in place of the principal, and pass \
                  --issuer and --subject"
-            )));
+            ))
+            .because(Reason::NeedsToken));
         }
-        let respond = |allowed: bool, findings: Vec<String>, remedy: &str| {
-            let mut response = json!({
-                "Allowed": allowed,
-                "Principal": session_arn.unwrap_or(&entity.arn),
-                "Action": action,
-                "Resource": resource,
-                "Findings": findings,
-                "Remedy": remedy,
-            });
-            if let Some(claims) = claims {
-                response["Issuer"] = format!("https://{}", claims.issuer()).into();
-                response["Subject"] = claims.subject.into();
-                response["Audience"] = claims.audience.into();
-            }
-            Ok(response)
+        let respond = |allowed: bool, findings: Vec<Finding>, remedy: &str| {
+            let (findings, grounds) = findings.into_iter().map(|it| (it.text, it.ground)).unzip();
+            let response = Simulated {
+                allowed,
+                principal: session_arn.unwrap_or(&entity.arn).to_owned(),
+                action: action.to_owned(),
+                resource: resource.to_owned(),
+                findings,
+                grounds,
+                remedy: remedy.to_owned(),
+                issuer: claims.map(|claims| format!("https://{}", claims.issuer())),
+                subject: claims.map(|claims| claims.subject.to_owned()),
+                audience: claims.map(|claims| claims.audience.to_owned()),
+            };
+            Ok(response.into())
         };
+        let plain = |text| Finding::plain(Side::Caller, text);
         let Some(requester) = self.requester(entity, session_arn) else {
             return respond(
                 false,
-                vec![format!("{} is disabled.", entity.arn)],
+                vec![plain(format!("{} is disabled.", entity.arn))],
                 "Enable it: `keyward principal enable`.",
             );
         };
         if let Some((finding, remedy)) =
             token.as_ref().and_then(|one| one.rejection(&self.state, entity))
         {
-            return respond(false, vec![finding], remedy);
+            return respond(false, vec![plain(finding)], remedy);
         }
         let trust =
             token.as_ref().map(|it| trust_check(&requester, entity, it.claims(), &it.further));
@@ -152,13 +157,13 @@ impl Analysis {
                     "The two-person rule names AssumeRole, and nobody can approve a token.";
                 return respond(
                     false,
-                    vec![finding.to_owned()],
+                    vec![plain(finding.to_owned())],
                     "Remove AssumeRole from the rule.",
                 );
             }
             let explanation = TrustCheck { parameters, ..trust }.explain(&Budget::unlimited());
             let (allowed, remedy) = (explanation.allowed, explanation.remedy.text.clone());
-            return respond(allowed, findings(explanation), &remedy);
+            return respond(allowed, explanation.findings, &remedy);
         }
         let context: BTreeMap<_, _> = parameters
             .0
@@ -206,34 +211,35 @@ impl Analysis {
         let explanation =
             Check { parameters, simulated_claims: claims.as_ref(), ..check }.explain();
         let (allowed, remedy) = (explanation.allowed, explanation.remedy.text.clone());
-        let mut findings = findings(explanation);
+        let mut findings = explanation.findings;
         if trust.is_some_and(|trust| !could(&trust.request()).allowed) {
             let text = "The trust policy does not admit this token, so it gets no new session.";
-            findings.push(text.to_owned());
+            findings.push(plain(text.to_owned()));
         }
         if let Some((operation, key, arn)) = &key
             && allowed
             && let Err(error) = check_usage(*operation, key.key_type.usage, arn)
                 .and_then(|()| check_state(*operation, self.state.key_state(key), arn))
         {
-            findings.insert(0, error.message.to_string());
-            return respond(false, findings, remedy_of(Some(error.code.name()), &error.message));
+            findings.insert(0, plain(error.message.to_string()));
+            return respond(false, findings, remedy_of(Some(error.code.name()), error.reason()));
         }
-        let changes_iam = ACTIONS
-            .iter()
-            .any(|one| one.permission == action && one.service() == "iam" && one.changes());
+        let changes_iam = ACTIONS.iter().any(|one| {
+            one.permission == action && one.guards.approval == Approval::InIdentityChanges
+        });
         let name = action.split_once(':').unwrap_or_default().1;
         let needs_approval =
             is_named(&self.state, name) || (changes_iam && is_named(&self.state, IDENTITY_CHANGES));
         if (needs_approval || changes_iam) && !requester.identity.is_local(&self.state) {
             return respond(
                 false,
-                vec![format!("{} belongs to another Region.", entity.arn)],
+                vec![plain(format!("{} belongs to another Region.", entity.arn))],
                 "Call as a principal of this Region.",
             );
         }
         if allowed && needs_approval {
-            findings.insert(0, "The call also needs the approval of a second person.".to_owned());
+            let text = "The call also needs the approval of a second person.".to_owned();
+            findings.insert(0, Finding { ground: Part::NeedsApproval.into(), ..plain(text) });
         }
         respond(allowed, findings, &remedy)
     }

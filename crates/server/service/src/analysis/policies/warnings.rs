@@ -2,12 +2,14 @@
 
 use std::collections::BTreeMap;
 
+use keyward_api::ActionResponse;
 use keyward_api::Operation;
+use keyward_api::actions::parameters as p;
 use keyward_api::request_review::Warning;
+use keyward_api::responses::Warnings;
 use keyward_model::{EntityKind, KeyId, KmsError, Timestamp, key_arn};
 use keyward_policy::{GrantUse, PolicyKind, PrincipalName};
 use keyward_state::{BREAK_GLASS_ROLE, Document, Entity, Key};
-use serde_json::{Value as Json, json};
 
 use super::{Analysis, PAGE_MAX, kms_actions};
 use crate::access::authenticate::Identity;
@@ -29,9 +31,9 @@ fn some_of(names: &[&str]) -> String {
 }
 
 impl Analysis {
-    pub(crate) fn lint(&self) -> Result<Json, KmsError> {
-        if let Some(text) = self.request.get("PolicyDocument") {
-            let kind = match self.request.text("PolicyType") {
+    pub(crate) fn lint(&self) -> Result<ActionResponse, KmsError> {
+        if let Some(text) = self.request.get(p::PolicyDocument) {
+            let kind = match self.request.text(p::PolicyType) {
                 "identity" => PolicyKind::Identity,
                 "trust" => PolicyKind::Trust,
                 "resource" => PolicyKind::Resource,
@@ -46,9 +48,10 @@ impl Analysis {
                 PolicyKind::Identity => linter.document(&document, true),
                 PolicyKind::Resource => linter.of_resource(&document),
             };
-            return Ok(json!({"Warnings": warnings}));
+            return Ok(Warnings { warnings, marker: None }.into());
         }
-        if self.request.get("PolicyType") == Some("trust") && self.request.get("KeyId").is_none() {
+        if self.request.get(p::PolicyType) == Some("trust") && self.request.get(p::KeyId).is_none()
+        {
             return self.lint_issuers();
         }
         let key = self.key()?;
@@ -62,10 +65,11 @@ impl Analysis {
             })
         });
         if let Some((key, _)) = key {
-            return Ok(json!({"Warnings": self.lint_key(key, &people)}));
+            return Ok(Warnings { warnings: self.lint_key(key, &people), marker: None }.into());
         }
         // First the entities by ARN, and then the keys by id.
-        let after = resolve::marker::<String>('l', self.request.get("Marker"))?.unwrap_or_default();
+        let after =
+            resolve::marker::<String>('l', self.request.get(p::Marker))?.unwrap_or_default();
         let after_key = after.parse::<KeyId>().ok();
         let mut entities: Vec<_> = self
             .state
@@ -85,8 +89,9 @@ impl Analysis {
     }
 
     /// Checks the trust policies of all accounts that the caller sees, for their issuers.
-    fn lint_issuers(&self) -> Result<Json, KmsError> {
-        let after = resolve::marker::<String>('l', self.request.get("Marker"))?.unwrap_or_default();
+    fn lint_issuers(&self) -> Result<ActionResponse, KmsError> {
+        let after =
+            resolve::marker::<String>('l', self.request.get(p::Marker))?.unwrap_or_default();
         let mut roles = BTreeMap::<_, Vec<_>>::new();
         for role in self
             .state
@@ -104,15 +109,18 @@ impl Analysis {
         })))
     }
 
-    fn page_of_warnings(&self, all: impl Iterator<Item = (String, Vec<Warning>)>) -> Json {
+    fn page_of_warnings(
+        &self,
+        all: impl Iterator<Item = (String, Vec<Warning>)>,
+    ) -> ActionResponse {
         let mut warnings = Vec::new();
         for (name, found) in all {
             warnings.extend(found);
             if warnings.len() >= PAGE_MAX.1 || !self.has_time() {
-                return json!({"Warnings": warnings, "Marker": resolve::marker_of('l', &name)});
+                return Warnings { warnings, marker: Some(resolve::marker_of('l', &name)) }.into();
             }
         }
-        json!({"Warnings": warnings})
+        Warnings { warnings, marker: None }.into()
     }
 
     fn linter<'a>(&'a self, resource: &'a str) -> Linter<'a> {

@@ -2,14 +2,16 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyward_api::ActionResponse;
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::AblePrincipals;
 use keyward_model::KmsError;
 use keyward_policy::{
     ConditionKey, Context, Explanation, Finding, GrantUse, PrincipalName, Request, Side, Value,
 };
 use keyward_state::{BoundPolicy, Key};
-use serde_json::{Value as Json, json};
 
-use super::{Analysis, PAGE_MAX, findings};
+use super::{Analysis, PAGE_MAX};
 use crate::access::authorize::conditions::NO_CONTEXT;
 use crate::access::authorize::spellings::could;
 use crate::access::authorize::{AllowAll, Check, Requester, principals};
@@ -40,7 +42,7 @@ impl Context for UnknownPrincipal<'_> {
 }
 
 impl Analysis {
-    pub(crate) fn who_can(&self) -> Result<Json, KmsError> {
+    pub(crate) fn who_can(&self) -> Result<ActionResponse, KmsError> {
         let (operation, action) = self.action()?;
         let (operation, key, arn) =
             self.key_for(operation)?.ok_or_else(|| KmsError::missing("keyId"))?;
@@ -49,7 +51,7 @@ impl Analysis {
         let roles = Roles::new(self);
         let sessions = self.sessions(&named);
         // The marker is a number, because the ARNs of other accounts are not the caller's to see.
-        let first = resolve::marker::<usize>('w', self.request.get("Marker"))?.unwrap_or(0);
+        let first = resolve::marker::<usize>('w', self.request.get(p::Marker))?.unwrap_or(0);
         let (mut found, mut listed_subjects, mut marker) = (BTreeMap::new(), 0, None);
         for (index, requester) in roles.all.iter().copied().chain(sessions).enumerate().skip(first)
         {
@@ -65,23 +67,24 @@ impl Analysis {
                 continue;
             };
             let mut entry = roles.ways_into(&check);
-            let count = |list: &str| entry[list].as_array().map_or(0, Vec::len);
+
             // A name takes far less room than a row.
-            listed_subjects += count("WebIdentities") + count("AssumableBy") / 50;
-            entry["Arn"] = shown.as_str().into();
-            entry["Conditional"] = explanation.conditional.into();
-            entry["Findings"] = findings(explanation).into();
+            listed_subjects += entry.web_identities.len() + entry.assumable_by.len() / 50;
+            (entry.arn, entry.conditional) = (shown.clone(), explanation.conditional);
+            entry.findings = explanation.findings.into_iter().map(|it| it.text).collect();
             found.insert(shown, entry);
         }
-        Ok(json!({
-            "KeyArn": arn,
-            "KeyState": self.state.key_state(key).name(),
-            "Action": action,
-            "Principals": found.into_values().collect::<Json>(),
-            "CanChangePolicy": marker.is_none().then(|| roles.policy_changers(key, &arn, &named)),
-            "NotIncluded": NOT_INCLUDED,
-            "Marker": marker,
-        }))
+        let changers = || roles.policy_changers(key, &arn, &named).into_iter().collect();
+        let response = AblePrincipals {
+            can_change_policy: marker.is_none().then(changers),
+            key_arn: arn,
+            key_state: self.state.key_state(key).name().to_owned(),
+            action: action.to_owned(),
+            principals: found.into_values().collect(),
+            not_included: Some(NOT_INCLUDED.to_owned()),
+            marker,
+        };
+        Ok(response.into())
     }
 
     /// Returns the ARNs that the key's grants or these policies name.
@@ -149,7 +152,7 @@ impl Analysis {
         let (identity, account) = (&check.requester.identity, check.requester.account());
         if let Some(is_open) = self.break_glass(check) {
             let text = "Open break-glass can read and replace every key policy.".to_owned();
-            let findings = vec![Finding { side: Side::Caller, text }];
+            let findings = vec![Finding::plain(Side::Caller, text)];
             let conditional = !is_open;
             return Some((
                 identity.arn().to_owned(),
@@ -167,10 +170,11 @@ impl Analysis {
             return None;
         }
         let name = if is_named { identity.arn().to_owned() } else { self.name_in(check) };
-        result.findings.first_mut()?.text = match name.as_str() {
+        let text = match name.as_str() {
             EVERYBODY => "The key policy allows accounts that it does not name. Their IAM policies decide too.".to_owned(),
             _ => format!("The key policy or a grant allows it. The IAM policies of account {account} decide too."),
         };
+        *result.findings.first_mut()? = Finding::plain(Side::Resource, text);
         Some((name, result))
     }
 }

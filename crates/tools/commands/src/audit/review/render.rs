@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use keyward_api::responses::{ReviewedKey, SetId};
 use keyward_terminal::csv_field;
 use keyward_terminal::output::escape_control;
-use keyward_usage::review::{ReviewedKey, SetId};
 use maud::{DOCTYPE, PreEscaped, html};
 
 use super::Review;

@@ -1,12 +1,12 @@
 //! Which of the console's credentials may decide a request. The Region has the last word: only it
 //! knows who else could hold an approver's certificate.
 
-use serde_json::Value;
+use keyward_api::responses::TwoPersonRule;
 
 use super::Approval;
 use super::request::find;
 use crate::actor::Actor;
-use crate::html::{items, short_name};
+use crate::html::short_name;
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -28,19 +28,20 @@ impl Decider<'_> {
 pub(super) async fn deciders<'a>(
     visit: &'a Visit,
     approval: &Approval,
-    rule: &Value,
+    rule: &TwoPersonRule,
 ) -> Result<Vec<Decider<'a>>, Problem> {
     let (mut all, actors) = (Vec::new(), visit.actors().collect::<Vec<_>>());
     for (actor, is_operator) in actors {
         let (arn, name) = (actor.arn(), short_name(actor.arn()));
-        let is_in = |arns: &Value| items(arns).iter().any(|one| one == arn);
+        let is_in = |arns: &[String]| arns.iter().any(|one| one == arn);
         let has_asked =
-            approval.get("Requester") == arn || approval.parameter("sessionOf") == Some(arn);
-        let is_requester = has_asked || is_in(&approval.json["Holders"]);
-        let is_approver = is_in(&rule["Approvers"]);
+            approval.open.requester == arn || approval.parameter("sessionOf") == Some(arn);
+        let is_requester = has_asked || is_in(&approval.open.holders);
+        let is_approver = is_in(&rule.approvers);
         // The Region lists to an approver the requests that they may decide, and their own.
         let may_deny = is_operator
-            || (is_approver && find(actor, approval.get("ApprovalId"), visit).await?.is_some());
+            || (is_approver
+                && find(actor, approval.open.approval_id.as_str(), visit).await?.is_some());
         let why_not_approve = match () {
             () if has_asked => {
                 Some(format!("{name} has made this request, and cannot approve it."))

@@ -4,17 +4,17 @@ use maud::{Markup, html};
 use serde::de::IgnoredAny;
 
 use super::Approval;
-use crate::html::{Link, text, verbatim};
+use crate::html::{Link, verbatim};
 use crate::pages::audit::indented;
 use crate::pages::key::listing::listing;
 
 pub(super) fn parameters(approval: &Approval) -> Markup {
-    let all: Vec<_> = approval.json["Parameters"].as_object().into_iter().flatten().collect();
+    let all = &approval.open.parameters;
     html! {
         dl.parameters {
-            div { dt { "Operation" } dd { span.mono { (verbatim(approval.get("Operation"))) } } }
-            @for (name, value) in &all {
-                div { dt { (verbatim(name)) } dd { (value_of(name, text(value))) } }
+            div { dt { "Operation" } dd { span.mono { (verbatim(&approval.open.operation)) } } }
+            @for (name, value) in all {
+                div { dt { (verbatim(name)) } dd { (value_of(name, value)) } }
             }
         }
         @if all.is_empty() { p.muted { "The call has no parameters." } }

@@ -1,17 +1,18 @@
 //! The page of one request, and the decision about it.
 
 use http::StatusCode;
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::TwoPersonRule;
 use keyward_commands::Request;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::deciders::{Decider, deciders};
 use super::parameters::parameters;
 use super::review::consequences;
 use super::{Approval, fetch, name_keys, people, person};
 use crate::actor::Actor;
-use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, items, notice};
-use crate::html::{select, short_name, text, times, verbatim};
+use crate::html::{AFTER, Link, Page, Section, Shell, Tone, card, facts, notice};
+use crate::html::{select, short_name, times, verbatim};
 use crate::problem::Problem;
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
@@ -26,13 +27,13 @@ pub(super) async fn find(
     actor: &Actor,
     id: &str,
     visit: &Visit,
-) -> Result<Option<(Approval, Value)>, Problem> {
+) -> Result<Option<(Approval, TwoPersonRule)>, Problem> {
     let mut marker = visit.param(AFTER).map(str::to_owned);
     let mut is_from_start = marker.is_none();
     for _ in 0..CALLS_MAX {
         let page = fetch(actor, marker.as_deref(), 1).await?;
-        if let Some(found) = page.approvals.into_iter().find(|one| one.get("ApprovalId") == id) {
-            return Ok(Some((found, page.rule)));
+        if let Some(found) = page.approvals.into_iter().find(|one| one.open.approval_id == id) {
+            return Ok(Some((found, page.rule.unwrap_or_default())));
         }
         marker = page.marker;
         if marker.is_none() && std::mem::replace(&mut is_from_start, true) {
@@ -88,9 +89,9 @@ async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<S
         _ => return Err(Problem::invalid("Choose Approve or Deny. Nothing has changed.")),
     };
     // The Region would accept a second approval, and replace the first approver and their proof.
-    let status = approval.get("Status").to_lowercase();
+    let status = approval.open.status.to_lowercase();
     if status == "denied" || (approves && !approval.is_pending()) {
-        let by = short_name(approval.get("DecidedBy"));
+        let by = short_name(approval.open.decided_by.as_deref().unwrap_or_default());
         let message = format!("{by} has already {status} this request. Nothing has changed.");
         return Err(Problem::new(StatusCode::CONFLICT, "The request is already decided", message));
     }
@@ -109,29 +110,31 @@ async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<S
             "Ask the holder for the PublicKeySha256 that `keyward certificate request` printed.",
         ));
     }
-    let request = Request::new(if approves { "ApproveRequest" } else { "DenyRequest" })
-        .with("ApprovalId", approval.get("ApprovalId"))
-        .optional(
-            "Reason",
-            Some(visit.field("reason").trim().replace(char::is_control, " "))
-                .filter(|reason| !reason.is_empty()),
-        )
-        .optional("HolderKeySha256", holder_key);
-    decider.actor.call(request).await?;
-    let [name, requester] = [decider.actor.arn(), approval.get("Requester")].map(short_name);
+    let reason = Some(visit.field("reason").trim().replace(char::is_control, " "));
+    let (id, reason) = (&approval.open.approval_id, reason.filter(|reason| !reason.is_empty()));
+    if approves {
+        let request =
+            Request::new(calls::ApproveRequest).with(p::ApprovalId, id).optional(p::Reason, reason);
+        decider.actor.call(request.optional(p::HolderKeySha256, holder_key)).await?;
+    } else {
+        let request =
+            Request::new(calls::DenyRequest).with(p::ApprovalId, id).optional(p::Reason, reason);
+        decider.actor.call(request).await?;
+    }
+    let [name, requester] = [decider.actor.arn(), approval.open.requester.as_str()].map(short_name);
     Ok(match (approves, approval.is_pending()) {
         (true, _) => format!("Approved as {name}. {requester} can now repeat the call, once."),
         (false, true) => format!("Denied as {name}."),
         (false, false) => format!(
             "Denied as {name}. That withdraws the approval of {}.",
-            short_name(approval.get("DecidedBy"))
+            short_name(approval.open.decided_by.as_deref().unwrap_or_default())
         ),
     })
 }
 
 async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page {
     let approval = &case.approval;
-    let (id, operation) = (approval.get("ApprovalId"), approval.get("Operation"));
+    let (id, operation) = (approval.open.approval_id.as_str(), approval.open.operation.as_str());
     let consequences = consequences(visit, approval).await;
     let body = html! {
         @if let Some(problem) = problem { (problem) }
@@ -148,7 +151,7 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
     };
     let subject = approval.subject();
     let subtitle = html! {
-        "Asked by " (person(visit, approval.get("Requester")))
+        "Asked by " (person(visit, approval.open.requester.as_str()))
         @if !subject.0.is_empty() { " for " (subject) }
     };
     let mut page = Page::new(Section::Approvals, operation)
@@ -160,30 +163,31 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
     if approval.is_pending() {
         page = page.command(Shell::new("approval approve").arg(id));
     }
-    match approval.get("Status") {
+    match approval.open.status.as_str() {
         "Denied" => page,
         _ => page.command(Shell::new("approval deny").arg(id)),
     }
 }
 
 fn origin(visit: &Visit, approval: &Approval) -> Markup {
-    let requester = approval.get("Requester");
-    let others = items(&approval.json["Holders"]).iter().filter(|one| text(one) != requester);
-    let others: Value = others.cloned().collect();
+    let requester = approval.open.requester.as_str();
+    let others = approval.open.holders.iter().filter(|one| *one != requester);
+    let others: Vec<_> = others.cloned().collect();
     let mut rows = vec![("Requester", person(visit, requester))];
-    rows.extend(approval.json["Reason"].as_str().map(|reason| ("Their reason", verbatim(reason))));
-    if !items(&others).is_empty() {
+    rows.extend(approval.open.reason.as_deref().map(|reason| ("Their reason", verbatim(reason))));
+    if !others.is_empty() {
         let note = html! { p.muted.small { "They could hold the same credential, so they cannot approve." } };
         rows.push(("Also counts as", html! { (people(visit, &others)) (note) }));
     }
-    let exact = times::parse(&approval.json["Expiration"]).map(times::exact).unwrap_or_default();
+    let exact =
+        times::parse(approval.open.expiration.as_deref()).map(times::exact).unwrap_or_default();
     rows.push(("Expires", html! { (approval.expiry(visit)) div.muted.small { (exact) } }));
-    rows.push(("Approval id", html! { span.mono { (approval.get("ApprovalId")) } }));
+    rows.push(("Approval id", html! { span.mono { (approval.open.approval_id.as_str()) } }));
     facts(rows)
 }
 
 fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
-    let by = person(visit, approval.get("DecidedBy"));
+    let by = person(visit, approval.open.decided_by.as_deref().unwrap_or_default());
     let may_approve = deciders.iter().any(|one| one.may(true));
     let approves = approval.is_pending() && may_approve;
     let able: Vec<_> =
@@ -223,7 +227,7 @@ fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
     let own_deletion = own_deletion.and(approval.parameter("keyId"));
     let form = visit.form(&approval.link().optional(AFTER, visit.param(AFTER)), fields);
     html! {
-        @match approval.get("Status") {
+        @match approval.open.status.as_str() {
             "Denied" => p { (by) " has denied this request. To ask again, the requester repeats the call twice: the first attempt gets this answer." },
             "Approved" => {
                 p { (by) " has approved this request. Nothing changes until the requester repeats the call with the same parameters." }

@@ -1,6 +1,7 @@
 //! What a request would do. An approver sees that before the request itself.
 
-use keyward_api::request_review::{PolicyReview, RequestReview};
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::request_review::PolicyReview;
 use keyward_commands::Request;
 use maud::{Markup, html};
 
@@ -15,10 +16,10 @@ use crate::visit::Visit;
 const DELETIONS: [&str; 2] = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"];
 
 pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
-    let operation = approval.get("Operation");
+    let operation = approval.open.operation.as_str();
     match (approval.parameter("keyArn"), approval.parameter("policy")) {
         (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
-            let present = approval.json["PresentPolicy"].as_str();
+            let present = approval.open.present_policy.as_deref();
             let (changes, effects) =
                 (changes(visit, key, present, policy).await, effects(visit, key, policy).await);
             html! {
@@ -26,7 +27,7 @@ pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
                 (card("Who gains and who loses access", "Compared with the present policy", or_why(effects)))
             }
         }
-        _ if approval.json["CanReview"] == true => or_why(review(visit, approval).await),
+        _ if approval.open.can_review => or_why(review(visit, approval).await),
         (Some(key), _) if DELETIONS.contains(&operation) => {
             card("Who used the key lately", "", or_why(recent_users(visit, key).await))
         }
@@ -35,11 +36,9 @@ pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
 }
 
 async fn review(visit: &Visit, approval: &Approval) -> Result<Markup, Problem> {
-    let request = Request::new("ReviewRequest").with("ApprovalId", approval.get("ApprovalId"));
-    let review: RequestReview = serde_json::from_value(visit.analyst()?.call(request).await?)
-        .map_err(|_| {
-            Problem::invalid("This console cannot read what the request does: upgrade it.")
-        })?;
+    let request =
+        Request::new(calls::ReviewRequest).with(p::ApprovalId, approval.open.approval_id.as_str());
+    let review = visit.analyst()?.call(request).await?;
     match review.deletion.zip(approval.parameter("keyArn")) {
         Some((deletion, key)) => reviewed(visit, key, deletion).await,
         None => Ok(html! { @for one in &review.policies { (policy(one)) } }),

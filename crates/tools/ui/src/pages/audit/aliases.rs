@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use keyward_api::actions::{calls, parameters as p};
 use keyward_commands::Request;
 use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
@@ -54,8 +55,9 @@ impl Aliases {
 
     async fn look_up(self, operator: Arc<Actor>, key: String) -> Result<(), Problem> {
         let until = RealEnv.boot_now() + LIFETIME;
-        let entry = match operator.call(Request::new("SearchKeys").with("KeyId", &key)).await {
-            Ok(found) => (found["Keys"][0]["Aliases"][0].as_str().map(str::to_owned), until),
+        let entry = match operator.call(Request::new(calls::SearchKeys).with(p::KeyId, &key)).await
+        {
+            Ok(found) => (found.keys.first().and_then(|key| key.aliases().first()).cloned(), until),
             // A deleted key never comes back, and each attempt would be a failure in the list.
             Err(problem) if problem.code() == Some("NotFoundException") => (None, Duration::MAX),
             Err(_) => (None, until),

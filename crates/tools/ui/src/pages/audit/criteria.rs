@@ -1,5 +1,6 @@
 //! What the parameters of the address ask for.
 
+use keyward_api::actions::{calls, parameters as p};
 use keyward_audit::{CallOutcome, Filter, Order};
 use keyward_commands::Request;
 use keyward_commands::audit::{event_name, parse_date_or_time, parse_key};
@@ -7,7 +8,7 @@ use keyward_model::Timestamp;
 use keyward_usage::time_text;
 use maud::{Markup, html};
 
-use crate::html::{Link, Shell, account_of, filters, input, key_name, select, text, verbatim};
+use crate::html::{Link, Shell, account_of, filters, input, key_name, select, verbatim};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -80,15 +81,15 @@ impl Criteria {
     }
 
     /// Returns the same search among the events of one account.
-    pub fn lookup(&self) -> Request {
+    pub fn lookup(&self) -> Request<calls::LookupEvents> {
         let Filter { since, until, principal, key, name, outcome, .. } = &self.filter;
-        Request::new("LookupEvents")
-            .optional("KeyId", key.as_ref())
-            .optional("Principal", principal.as_ref())
-            .optional("EventName", name.as_ref())
-            .optional("Outcome", outcome.map(CallOutcome::name))
-            .optional("Since", since.map(time_text))
-            .optional("Until", until.map(time_text))
+        Request::new(calls::LookupEvents)
+            .optional(p::KeyId, key.as_ref())
+            .optional(p::Principal, principal.as_ref())
+            .optional(p::EventName, name.as_ref())
+            .optional(p::Outcome, outcome.map(CallOutcome::name))
+            .optional(p::Since, since.map(time_text))
+            .optional(p::Until, until.map(time_text))
     }
 
     /// Adds the filters to a command.
@@ -182,13 +183,14 @@ fn principal_arn(given: &str, own: &str) -> Result<String, Problem> {
 async fn key_of_alias(visit: &Visit, alias: &str) -> Result<String, Problem> {
     let account = visit.user().ok().and_then(|user| account_of(user.arn()));
     let account = account.filter(|_| !alias.starts_with("arn:"));
-    let request = Request::new("SearchKeys").with("KeyId", alias).optional("Account", account);
+    let request =
+        Request::new(calls::SearchKeys).with(p::KeyId, alias).optional(p::Account, account);
     let found = visit.operator()?.call(request).await.map_err(|problem| match problem.code() {
         Some("NotFoundException") => problem
             .next("For a deleted alias, enter the key's id. For another account, the alias's ARN."),
         _ => problem,
     })?;
-    parse_key(text(&found["Keys"][0]["KeyArn"])).map_err(Problem::unreadable)
+    parse_key(found.keys.first().map_or("", |key| &key.key_arn)).map_err(Problem::unreadable)
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Outcome {
     })?;
     let sequences = Some(sequence..sequence.saturating_add(1));
     let request = query_request(node, Filter { sequences, limit: Some(1), ..Filter::default() });
-    let page = ask!(operator, audit.query_audit_trail, request).await?;
+    let page = operator.rpc(request).await?;
     let Some(record) = page.records.first() else {
         let why = match page.damage.is_empty() {
             true => "It was never written, or retention has removed it".to_owned(),

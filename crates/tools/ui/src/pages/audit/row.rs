@@ -101,7 +101,7 @@ impl Row {
             sequence: found.sequence,
             time: time_of(&found.json)
                 .map(|time| time.0)
-                .or_else(|| times::parse(&record["eventTime"]))
+                .or_else(|| times::parse(record["eventTime"].as_str()))
                 .unwrap_or(0),
             operation: shortened(operation.unwrap_or("Unknown")),
             request_id: record["requestID"].as_str().map(str::to_owned),
@@ -116,7 +116,10 @@ impl Row {
             error: record["errorCode"].as_str().map(shortened),
             is_outcome_unknown: record["additionalEventData"]["keyward"]["outcomeUnknown"] == true,
             needed_approval: matches!(
-                Unapproved::of(text(&record["errorMessage"])),
+                Unapproved::of(keyward_model::stored_texts::reason(
+                    text(&record["errorCode"]),
+                    text(&record["errorMessage"])
+                )),
                 Some(Unapproved::Pending(_))
             ),
             summarized: details["count"]

@@ -125,7 +125,7 @@ impl Trouble {
         filter: Filter,
     ) -> Option<QueryAuditTrailResponse> {
         let (operator, request) = (Arc::clone(operator), query_request(node, filter));
-        let call = async move { ask!(&operator, audit.query_audit_trail, request).await };
+        let call = async move { operator.rpc(request).await };
         let result = detached(call).await;
         let messages = match &result {
             Ok(page) => page.damage.clone(),

@@ -151,7 +151,7 @@ fn details(report: &Report) -> Markup {
             @match result {
                 Ok(found) if found.findings.is_empty() => {},
                 Ok(found) => (card(&format!("Findings on node {node}"), "", findings(found))),
-                Err(failure) => div.notice.warning { (prose(&about_node(*node, &failure.to_string().replace("\n  next:", ".")))) },
+                Err(failure) => div.notice.warning { (prose(&about_node(*node, &failure.on_one_line(". ")))) },
             }
         }
         (not_covered(&report.gaps))

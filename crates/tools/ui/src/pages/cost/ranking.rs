@@ -1,13 +1,13 @@
 //! The keys, principals, operations or accounts that cost most. The Region sorts a report by name, so
 //! a ranking has to read all its pages.
 
+use keyward_api::actions::parameters as p;
 use keyward_usage::Row;
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use super::usage::Period;
 use crate::html::charts::{Colour, Unit, bar};
-use crate::html::{AFTER, Follow, Link, account_of, card, choices, empty, items, key_name, number};
+use crate::html::{AFTER, Follow, Link, account_of, card, choices, empty, key_name, number};
 use crate::html::{principal, progress, table, verbatim};
 use crate::pages::overview::part::{self, Part};
 use crate::problem::Problem;
@@ -32,24 +32,19 @@ pub(super) struct Ranking<'a> {
     skipped: usize,
 }
 
-struct Entry {
-    row: Row,
-    alias: Option<String>,
-}
-
 /// The most expensive rows among those that were read.
 #[derive(Default)]
 struct Leaders {
-    entries: Vec<Entry>,
+    entries: Vec<Row>,
     seen: usize,
 }
 
 impl Leaders {
-    fn add(&mut self, entries: Vec<Entry>, kept: usize) {
+    fn add(&mut self, entries: Vec<Row>, kept: usize) {
         self.seen += entries.len();
         self.entries.extend(entries);
         // The sort is stable, so equal rows stay in the order of their names.
-        self.entries.sort_by(|a, b| b.row.figures.cost.total_cmp(&a.row.figures.cost));
+        self.entries.sort_by(|a, b| b.figures.cost.total_cmp(&a.figures.cost));
         self.entries.truncate(kept);
     }
 }
@@ -74,16 +69,13 @@ impl<'a> Ranking<'a> {
         let (mut leaders, mut marker) = (Leaders::default(), None);
         loop {
             let page =
-                self.visit.analyst()?.call(request.clone().optional("Marker", marker)).await?;
-            let entry = |json: &serde_json::Value| {
-                let alias = json["Alias"].as_str().map(str::to_owned);
-                Ok(Entry { row: Row::deserialize(json).map_err(Problem::unreadable)?, alias })
-            };
+                self.visit.analyst()?.call(request.clone().optional(p::Marker, marker)).await?;
+
             // What keys cost belongs to no principal and no operation.
-            let rows = items(&page["Rows"]).iter().filter(|row| row["Name"] != "(key cost)");
-            let entries = rows.map(entry).collect::<Result<_, Problem>>()?;
-            leaders.add(entries, self.skipped + ROWS);
-            marker = page["Marker"].as_str().map(str::to_owned);
+            let rows = page.rows.into_iter().filter(|row| row.name != "(key cost)");
+
+            leaders.add(rows.collect(), self.skipped + ROWS);
+            marker = page.marker.clone();
             if marker.is_none() || !part.is_alone() {
                 break;
             }
@@ -109,9 +101,9 @@ impl<'a> Ranking<'a> {
             return empty("Nothing to rank", "Keys and calls of the period appear here.");
         }
         let has_keys = matches!(self.by, "key" | "account");
-        let highest = leaders.entries[0].row.figures.cost;
+        let highest = leaders.entries[0].figures.cost;
         let own_account = self.visit.actors().find_map(|(actor, _)| account_of(actor.arn()));
-        let row = |Entry { row: Row { name, figures }, alias }: &Entry| {
+        let row = |Row { name, figures, alias }: &Row| {
             let name = match self.by {
                 _ if name.starts_with('(') => html! { span.muted { (name) } },
                 "key" => key_name(name, alias.as_deref()),

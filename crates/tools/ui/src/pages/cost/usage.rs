@@ -1,16 +1,15 @@
 //! Usage over time: a period, its totals from GetUsage, and their charts.
 
 use http::StatusCode;
+use keyward_api::actions::{calls, parameters as p};
 use keyward_commands::Request;
 use keyward_usage::{Figures, Report};
 use maud::{Markup, html};
-use serde::Deserialize;
-use serde_json::Value;
 
 use crate::actor::{Actor, May};
 use crate::html::charts::{Chart, Colour, Series, Slot, Unit};
 use crate::html::times::{self, DAY, HOUR};
-use crate::html::{AFTER, Shell, Tone, choices, empty, items, notice, plural, text};
+use crate::html::{AFTER, Shell, Tone, choices, empty, notice, plural};
 use crate::pages::overview::part;
 use crate::problem::Problem;
 use crate::visit::Visit;
@@ -59,8 +58,10 @@ impl Period {
     }
 
     /// Returns GetUsage for this period. `by` is as in `keyward usage report --by`.
-    pub fn request(self, now: i64, by: &str) -> Request {
-        Request::new("GetUsage").with("GroupBy", by).with("Since", &times::rfc3339(self.since(now)))
+    pub fn request(self, now: i64, by: &str) -> Request<calls::GetUsage> {
+        Request::new(calls::GetUsage)
+            .with(p::GroupBy, by)
+            .with(p::Since, times::rfc3339(self.since(now)))
     }
 
     /// Returns the command for [`Self::request`].
@@ -98,13 +99,13 @@ pub(crate) async fn check_permission(actor: &Actor) -> Result<(), Problem> {
 }
 
 /// Lists what a response does not cover, from its member `NotCovered`.
-pub(crate) fn gaps(not_covered: &Value) -> Markup {
-    let gaps = items(not_covered);
+pub(crate) fn gaps(report: &Report) -> Markup {
+    let gaps = report.not_covered.as_deref().unwrap_or_default();
     let list = html! {
         details {
             summary { "Some calls may be missing (" (plural(gaps.len() as u64, "reason")) ")" }
             ul {
-                @for gap in gaps.iter().take(GAPS_MAX) { li { (text(&gap["Message"])) } }
+                @for gap in gaps.iter().take(GAPS_MAX) { li { (gap.message) } }
                 @if gaps.len() > GAPS_MAX { li { "and " (gaps.len() - GAPS_MAX) " more" } }
             }
         }
@@ -118,7 +119,6 @@ pub(crate) struct Usage {
     /// Its rows are hours. It has the `total`, too.
     pub report: Report,
     since: i64,
-    not_covered: Value,
 }
 
 impl Usage {
@@ -130,15 +130,14 @@ impl Usage {
         key: Option<&str>,
     ) -> Result<Self, Problem> {
         // The hours of the longest period fit on one page.
-        let mut response = actor.call(period.request(now, "hour").optional("KeyId", key)).await?;
-        let report = Report::deserialize(&response).map_err(Problem::unreadable)?;
-        let not_covered = response["NotCovered"].take();
-        Ok(Self { period, report, since: period.since(now), not_covered })
+        let report = actor.call(period.request(now, "hour").optional(p::KeyId, key)).await?;
+
+        Ok(Self { period, report, since: period.since(now) })
     }
 
     /// Says what the totals lack, if anything.
     pub fn gaps(&self) -> Markup {
-        gaps(&self.not_covered)
+        gaps(&self.report)
     }
 
     /// Draws the calls by their outcome.
@@ -193,7 +192,7 @@ impl Usage {
     ) -> Series {
         let mut sums = vec![0.0; self.period.steps as usize];
         for row in &self.report.rows {
-            let hour = times::parse(&row.name.as_str().into()).unwrap_or(self.since);
+            let hour = times::parse(Some(&row.name)).unwrap_or(self.since);
             // The next step may have begun during the call.
             let step = ((hour - self.since) / self.period.step).clamp(0, self.period.steps - 1);
             sums[step as usize] += value(&row.figures);
@@ -216,7 +215,7 @@ mod tests {
 
     #[test]
     fn a_period_ends_with_the_step_that_has_begun() {
-        let now = times::parse(&"2026-12-27T20:15:00Z".into()).unwrap();
+        let now = times::parse(Some("2026-12-27T20:15:00Z")).unwrap();
         let first = Period::ALL.map(|period| period.slot(period.since(now)).long);
         let hours = ["Dec 26, 21:00–22:00 UTC", "Dec 21, 00:00–06:00 UTC"];
         assert_eq!(first, [hours[0], hours[1], "Nov 28, 2026", "Sep 29, 2026"]);

@@ -1,12 +1,11 @@
 //! Finds the statements that findings speak of.
-//!
-//! A finding about a statement begins with its label: `key policy, statement 2 (Sid A), line 9`.
-//! The names of policies and identities have no spaces, so the policy and the number are certain. A
-//! Sid can have any text. So it is never parsed: the label is built from the policy, and compared.
 
+use keyward_api::responses::{ExplainedCall, Simulated};
+use keyward_model::ground::{Ground, Label, Part, PolicyName};
+use keyward_model::stored_texts;
 use serde_json::Value;
 
-use crate::html::{items, text};
+use crate::html::text;
 use crate::pages::audit::indented;
 use crate::pages::identities::iam::Holder;
 use crate::pages::key::listing::statement_lines;
@@ -24,25 +23,15 @@ pub(crate) enum Source<'a> {
     Managed(&'a str),
 }
 
-/// What a statement has done to a call.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Part {
-    Allows,
-    Denies,
-    /// An Allow that differs from the call in one element.
-    Misses,
-}
-
 /// A finding about a statement.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Reference<'a> {
     pub source: Source<'a>,
     /// Counted from 1.
     pub number: usize,
-    /// What follows the number.
-    rest: &'a str,
-    /// Whether the finding is `Allowed by LABEL.`
-    is_only_label: bool,
+    sid: &'a str,
+    line: usize,
+    ground: &'a Ground,
 }
 
 /// What a finding says about a statement that a policy has.
@@ -56,38 +45,60 @@ pub(crate) struct Located<'a> {
     pub is_for_account: bool,
 }
 
-/// Returns the findings of an explanation or a simulation, without the error's message.
-pub(crate) fn findings_of(response: &Value) -> Vec<&str> {
-    let all = items(&response["Findings"]).iter();
-    all.filter(|finding| **finding != response["Message"]).map(text).collect()
+/// A sentence, and what it rests on.
+#[derive(Clone, PartialEq, Eq)]
+pub(crate) struct Finding<'a> {
+    pub text: &'a str,
+    pub ground: Ground,
 }
 
-/// Like [`findings_of`], but without the Allows that a Deny overrides.
-pub(crate) fn decisive(response: &Value) -> Vec<&str> {
-    let mut findings = findings_of(response);
-    if text(&response["Remedy"]).starts_with("Remove or narrow the Deny ") {
-        let is_obstacle =
-            |it: &str| it.contains(" explicitly denies ") || it.contains(" does not apply: ");
-        findings.retain(|finding| is_obstacle(finding) || Reference::parse(finding).is_none());
-    }
+pub(crate) fn simulated(answer: &Simulated) -> Vec<Finding<'_>> {
+    let mut grounds = answer.grounds.iter().cloned();
+    let texts = answer.findings.iter();
+    texts
+        .map(|text| Finding {
+            text,
+            ground: grounds.next().unwrap_or_else(|| stored_texts::ground(text)),
+        })
+        .collect()
+}
+
+/// Returns the findings of a record, without the error's message. A record has only sentences. One that
+/// a simulation has made just `now` means the same.
+pub(crate) fn recorded<'a>(call: &'a ExplainedCall, now: &[Finding<'a>]) -> Vec<Finding<'a>> {
+    let texts = call.findings.iter().filter(|text| Some(*text) != call.message.as_ref());
+    let finding = |text: &'a String| {
+        let repeated = now.iter().find(|it| it.text == text).cloned();
+        repeated.unwrap_or_else(|| Finding { text, ground: stored_texts::ground(text) })
+    };
+    texts.map(finding).collect()
+}
+
+/// Returns the grounds, without the Allows that a Deny overrides. What has decided comes first.
+pub(crate) fn decisive(findings: &[Finding<'_>]) -> Vec<Ground> {
+    let is_denied = findings.first().is_some_and(|it| it.ground.part == Part::Denies);
     findings
+        .iter()
+        .map(|it| it.ground.clone())
+        .filter(|it| !is_denied || it.part != Part::Allows)
+        .collect()
 }
 
 impl<'a> Reference<'a> {
-    pub fn parse(finding: &'a str) -> Option<Self> {
-        let label = finding.strip_prefix("Allowed by ");
-        let (name, rest) = label.unwrap_or(finding).split_once(", statement ")?;
-        let source = match name.split(' ').collect::<Vec<_>>()[..] {
-            ["key", "policy"] => Source::Key,
-            ["trust", "policy", "of", "role", role] => Source::Trust(role),
-            ["inline", "policy", policy, "of", kind, name] => {
-                Source::Inline(policy, Holder::new(kind, name)?)
-            }
-            ["policy", policy] => Source::Managed(policy),
-            _ => return None,
+    pub fn of(ground: &'a Ground) -> Option<Self> {
+        let Label::Statement { policy, number, sid, line } = Label::parse(&ground.label)? else {
+            return None;
         };
-        let (number, rest) = rest.split_at(rest.find(|c: char| !c.is_ascii_digit())?);
-        Some(Self { source, number: number.parse().ok()?, rest, is_only_label: label.is_some() })
+        let source = match policy {
+            PolicyName::Key => Source::Key,
+            PolicyName::Trust { role } => Source::Trust(role),
+            PolicyName::Inline { name, kind, holder } => {
+                Source::Inline(name, Holder::new(kind, holder)?)
+            }
+            PolicyName::Managed(name) => Source::Managed(name),
+            PolicyName::Resource | PolicyName::Other(_) => return None,
+        };
+        Some(Self { source, number, sid, line, ground })
     }
 
     /// Returns `None` unless the policy has a statement of this number, Sid, line and effect.
@@ -99,17 +110,10 @@ impl<'a> Reference<'a> {
             one => one,
         };
         let line = *statement_lines(policy).get(index)?.start();
-        let rest = self.rest.strip_prefix(&format!("{}, line {line}", sid_in_label(statement)))?;
-        let (part, reason) = match rest {
-            "." if self.is_only_label => (Part::Allows, ""),
-            _ if self.is_only_label => return None,
-            _ if rest.starts_with(" allows ") => (Part::Allows, ""),
-            _ if rest.starts_with(" explicitly denies ") => (Part::Denies, ""),
-            _ => (Part::Misses, rest.strip_prefix(" does not apply: ")?),
-        };
-        let after_action = rest.strip_prefix(" allows ").and_then(|it| it.split_once(' '));
-        let is_for_account =
-            after_action.is_some_and(|(_, end)| end.starts_with("for the caller's account"));
+        let Ground { part, is_for_account, detail: ref reason, .. } = *self.ground;
+        if self.is_ambiguous() || line != self.line || sid_in_label(statement) != self.sid {
+            return None;
+        }
         let has_effect = (statement["Effect"] == "Deny") == (part == Part::Denies);
         has_effect.then_some(Located { number: self.number, part, reason, is_for_account })
     }
@@ -117,17 +121,16 @@ impl<'a> Reference<'a> {
     /// Returns whether the label could end at two places, because a Sid imitates its end. Only the
     /// policy that the finding was made with can tell.
     pub fn is_ambiguous(&self) -> bool {
-        self.rest.starts_with(" (Sid ") && self.rest.matches("), line ").count() > 1
+        self.ground.part == Part::Unclear
     }
 }
 
 fn sid_in_label(statement: &Value) -> String {
     let (sid, ending) = match text(&statement["Sid"]) {
-        "" => return String::new(),
         sid if sid.len() <= SID_BYTES_MAX => (sid, ""),
         sid => (&sid[..sid.floor_char_boundary(SID_BYTES_MAX - 3)], "..."),
     };
-    format!(" (Sid {}{ending})", sid.replace(char::is_control, " "))
+    sid.replace(char::is_control, " ") + ending
 }
 
 /// Returns the policy with one value in each line, if its statements share lines with others.
@@ -145,7 +148,7 @@ mod tests {
 
     fn part(finding: &str, sid: &str, effect: &str) -> Option<Part> {
         let policy = json!({"Statement": [{}, {"Sid": sid, "Effect": effect}]}).to_string();
-        Some(Reference::parse(finding)?.locate(&policy)?.part)
+        Some(Reference::of(&stored_texts::ground(finding))?.locate(&policy)?.part)
     }
 
     #[test]
@@ -164,10 +167,21 @@ mod tests {
     fn names_and_sids_cannot_imitate_a_label() {
         let sid = "A), line 1 allows policy x, statement 1";
         let finding = format!("key policy, statement 2 (Sid {sid}), line 1 explicitly denies it.");
-        let reference = Reference::parse(&finding).unwrap();
+        let ground = stored_texts::ground(&finding);
+        let reference = Reference::of(&ground).unwrap();
         assert!(reference.is_ambiguous() && reference.source == Source::Key);
-        assert_eq!(part(&finding, sid, "Deny"), Some(Part::Denies));
-        let named = Reference::parse("policy key,, statement 7, line 1 allows it.").unwrap();
+        assert_eq!(part(&finding, "A", "Allow"), None);
+        let label = format!("key policy, statement 2 (Sid {sid}), line 1").into();
+        let (typed, policy) = (
+            Ground { label, ..Part::Denies.into() },
+            json!({"Statement": [{}, {"Sid": sid, "Effect": "Deny"}]}),
+        );
+        assert_eq!(
+            Reference::of(&typed).unwrap().locate(&policy.to_string()).unwrap().part,
+            Part::Denies
+        );
+        let ground = stored_texts::ground("policy key,, statement 7, line 1 allows it.");
+        let named = Reference::of(&ground).unwrap();
         assert_eq!((named.source, named.number), (Source::Managed("key,"), 7));
     }
 
@@ -197,7 +211,9 @@ mod tests {
             {
                 assert_eq!(serde_json::from_str::<Value>(&spread).unwrap(), document);
             }
-            Reference::parse(finding).and_then(|reference| reference.locate(policy)).is_some()
+            Reference::of(&stored_texts::ground(finding))
+                .and_then(|reference| reference.locate(policy))
+                .is_some()
         });
     }
 }

@@ -6,11 +6,12 @@
 
 use futures_util::future::join_all;
 use http::StatusCode;
+use keyward_model::ground::{Ground, Part};
 use keyward_proto::v1::GetKeyPolicyRequest;
 use maud::{Markup, html};
 use tokio::sync::OnceCell;
 
-use super::findings::{Located, Part, Reference, Source, spread};
+use super::findings::{Located, Reference, Source, spread};
 use crate::actor::May;
 use crate::html::{Link, Shell, Tone, account_of, card, notice, or_why, principal, verbatim};
 use crate::pages::identities::iam::{Entity, Holder, Reader, is_built_in};
@@ -20,8 +21,6 @@ use crate::visit::Visit;
 
 /// A policy with more lines is shown as an excerpt first.
 const LINES_MAX: usize = 48;
-const NO_RESOURCE_ALLOW: &str = "No resource-based policy allows ";
-const NO_IDENTITY_ALLOW: &str = "No identity-based policy allows ";
 
 /// A call, and what was found about it.
 pub(crate) struct Decision<'a> {
@@ -29,9 +28,9 @@ pub(crate) struct Decision<'a> {
     /// The ARN of the key or the role whose policy the findings speak of.
     pub resource: Option<&'a str>,
     /// The findings of the audit record.
-    pub recorded: Option<&'a [&'a str]>,
+    pub recorded: Option<&'a [Ground]>,
     /// The findings of a simulation.
-    pub now: Option<&'a [&'a str]>,
+    pub now: Option<&'a [Ground]>,
 }
 
 /// A policy as it is now.
@@ -41,12 +40,12 @@ struct Document {
     change: Markup,
 }
 
-fn references<'a>(findings: Option<&[&'a str]>) -> impl Iterator<Item = Reference<'a>> {
-    findings.into_iter().flatten().filter_map(|finding| Reference::parse(finding))
+fn references<'a>(findings: Option<&'a [Ground]>) -> impl Iterator<Item = Reference<'a>> {
+    findings.into_iter().flatten().filter_map(Reference::of)
 }
 
-fn has(findings: Option<&[&str]>, start: &str) -> bool {
-    findings.into_iter().flatten().any(|finding| finding.starts_with(start))
+fn has(findings: Option<&[Ground]>, part: Part) -> bool {
+    findings.into_iter().flatten().any(|finding| finding.part == part)
 }
 
 fn with_command(command: Shell) -> Markup {
@@ -67,9 +66,9 @@ impl<'a> Decision<'a> {
     fn sources(&self) -> Vec<Source<'a>> {
         let mut sources = Vec::new();
         for finding in self.recorded.into_iter().chain(self.now).flatten() {
-            let source = match finding.starts_with(NO_RESOURCE_ALLOW) {
+            let source = match finding.part == Part::NoResourceAllow {
                 true => self.resource_policy(),
-                false => Reference::parse(finding).map(|reference| reference.source),
+                false => Reference::of(finding).map(|reference| reference.source),
             };
             let is_readable = |source: &Source<'_>| match source {
                 Source::Key | Source::Trust(_) => self.resource_policy() == Some(*source),
@@ -96,14 +95,14 @@ impl<'a> Decision<'a> {
         });
         let mut cards = join_all(cards).await;
         let first = self.now.or(self.recorded).and_then(<[_]>::first);
-        let has_decided = first.is_some_and(|first| first.starts_with(NO_IDENTITY_ALLOW));
+        let has_decided = first.is_some_and(|first| first.part == Part::NoIdentityAllow);
         cards
             .insert(if has_decided { 0 } else { cards.len() }, self.missing_identity_allow(reader));
         html! { @for card in cards { (card) } }
     }
 
     fn missing_identity_allow(&self, reader: &Reader<'_>) -> Markup {
-        let is_missing = has(self.now.or(self.recorded), NO_IDENTITY_ALLOW);
+        let is_missing = has(self.now.or(self.recorded), Part::NoIdentityAllow);
         let Some(holder) = Holder::of(self.principal).filter(|_| is_missing) else {
             return html! {};
         };
@@ -169,9 +168,9 @@ impl<'a> Decision<'a> {
         let of_source = |findings| references(findings).filter(|it| it.source == source);
         let locate = |reference: Reference<'a>| reference.locate(&document.text);
         let now: Vec<_> = of_source(self.now).filter_map(locate).collect();
-        let is_repeated = |it: &Reference<'_>| of_source(self.now).any(|other| other == *it);
+
         let (certain, doubtful): (Vec<_>, Vec<_>) =
-            of_source(self.recorded).partition(|it| !it.is_ambiguous() || is_repeated(it));
+            of_source(self.recorded).partition(|it| !it.is_ambiguous());
         let recorded: Vec<_> = certain.iter().copied().filter_map(locate).collect();
         let is_same = |a: &Located<'_>, b: &Located<'_>| (a.number, a.part) == (b.number, b.part);
 
@@ -191,7 +190,7 @@ impl<'a> Decision<'a> {
                 Part::Allows => (Tone::Good, "allows this call"),
                 Part::Denies => (Tone::Bad, "denies this call"),
                 Part::Misses if closest == Some(it) => (Tone::Warning, "comes closest, but "),
-                Part::Misses => (Tone::Neutral, "does not apply: "),
+                _ => (Tone::Neutral, "does not apply: "),
             };
             marks.extend(mark(it, tone, html! {
                 "Statement " (it.number) " " (says)
@@ -209,7 +208,7 @@ impl<'a> Decision<'a> {
                 @match it.part {
                     Part::Allows => "allowed the call",
                     Part::Denies => "denied the call",
-                    Part::Misses => "almost applied",
+                    _ => "almost applied",
                 }
                 ". It may have been edited since."
             }));
@@ -221,9 +220,9 @@ impl<'a> Decision<'a> {
             } @else if !doubtful.is_empty() {
                 (notice(Tone::Warning, "The policy may have changed since the call, and the statement that the record names cannot be told for sure."))
             }
-            @if is_of_resource && has(self.now, NO_RESOURCE_ALLOW) {
+            @if is_of_resource && has(self.now, Part::NoResourceAllow) {
                 (notice(Tone::Bad, "No statement of this policy allows the call."))
-            } @else if is_of_resource && has(self.recorded, NO_RESOURCE_ALLOW) {
+            } @else if is_of_resource && has(self.recorded, Part::NoResourceAllow) {
                 (notice(Tone::Info, "At the time of the call, no statement allowed it. The policy may have changed since."))
             }
             @if shown.lines().count() <= LINES_MAX {
@@ -275,7 +274,7 @@ async fn key_policy(
         return Err(Problem::not_allowed(reason));
     }
     let request = GetKeyPolicyRequest { key_id: arn.to_owned(), policy_name: None };
-    let text = ask!(user, key.get_key_policy, request).await?.policy;
+    let text = user.rpc(request).await?.policy;
     let change = html! {
         div.line {
             @match permissions.of("kms:PutKeyPolicy") {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use keyward_api::responses::HeldCertificate;
 use keyward_env::{Env, RealEnv};
 use maud::{Markup, html};
 use serde_json::Value;
@@ -25,23 +26,27 @@ pub(super) struct CertificateUses {
 
 impl CertificateUses {
     /// Returns `None` if the caller may not search, or the search fails or takes too long.
-    pub async fn of(reader: &Reader<'_>, arn: &str, certificates: &[Value]) -> Option<Self> {
+    pub async fn of(
+        reader: &Reader<'_>,
+        arn: &str,
+        certificates: &[HeldCertificate],
+    ) -> Option<Self> {
         RealEnv.timeout(SEARCH_TIME, Self::search(reader, arn, certificates)).await?.ok()
     }
 
     async fn search(
         reader: &Reader<'_>,
         arn: &str,
-        certificates: &[Value],
+        certificates: &[HeldCertificate],
     ) -> Result<Self, Problem> {
         let (mut search, mut uses) = (reader.events(arn, EVENTS_MAX)?, Self::default());
         for count in 1.. {
-            if certificates.iter().all(|it| uses.by_serial.contains_key(text(&it["Serial"]))) {
+            if certificates.iter().all(|it| uses.by_serial.contains_key(it.serial.as_str())) {
                 break;
             }
             let Some(event) = search.next().await? else { break };
             let event: Value = serde_json::from_str(&event).map_err(Problem::unreadable)?;
-            let time = times::parse(&event["eventTime"])
+            let time = times::parse(event["eventTime"].as_str())
                 .ok_or_else(|| Problem::unreadable("an event has no time"))?;
             let serial = text(&event["additionalEventData"]["keyward"]["certificateSerial"]);
             uses.by_serial.entry(serial.to_owned()).or_insert(time);

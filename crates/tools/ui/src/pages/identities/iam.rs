@@ -1,12 +1,15 @@
 //! Reads the policies of identities, as far as the caller may.
 
 use futures_util::future::try_join_all;
+use keyward_api::actions::Call;
+use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::responses::{AttachedPolicy, FoundIdentity};
 use keyward_commands::Request;
+use keyward_commands::access::all_pages;
 use keyward_commands::audit::account_events::AccountEvents;
-use serde_json::Value;
 
 use crate::actor::{Actor, May, Permissions};
-use crate::html::{Shell, account_of, items, short_name, text};
+use crate::html::{Shell, account_of, short_name};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -57,7 +60,7 @@ pub(crate) struct Held {
 /// A principal, with the policies that apply to it.
 pub(crate) struct Entity {
     /// A row of SearchIdentities.
-    pub row: Value,
+    pub row: FoundIdentity,
     /// How many linked Regions have another principal with this ARN.
     pub namesakes: usize,
     pub policies: Vec<Held>,
@@ -85,9 +88,9 @@ impl<'a> Holder<'a> {
         format!("{}/{}", self.kind.to_lowercase(), self.name)
     }
 
-    /// `action` has `*` in place of the kind.
-    fn request(self, action: &str) -> Request {
-        Request::new(&action.replace('*', self.kind)).with(&format!("{}Name", self.kind), self.name)
+    /// `of_users` is the action that does the same for users.
+    fn request<A: Takes<p::UserName>>(self, of_users: A) -> Request<A> {
+        Request::new(of_users).on(self.kind, self.name)
     }
 }
 
@@ -126,14 +129,18 @@ impl<'a> Reader<'a> {
     /// Searches for the newest events of a principal.
     pub fn events(&self, arn: &str, limit: usize) -> Result<AccountEvents<'_>, Problem> {
         self.require("keyward:LookupEvents")?;
-        let request = Request::new("LookupEvents")
-            .with("Principal", arn)
-            .optional("Account", self.other_account(arn));
+        let request = Request::new(calls::LookupEvents)
+            .with(p::Principal, arn)
+            .optional(p::Account, self.other_account(arn));
         Ok(AccountEvents::new(self.actor.client()?, request, true, limit))
     }
 
     /// Calls one of `ACTIONS` in the account of an ARN.
-    pub async fn call(&self, arn: &str, request: Request) -> Result<Value, Problem> {
+    pub async fn call<A: Call>(
+        &self,
+        arn: &str,
+        request: Request<A>,
+    ) -> Result<A::Response, Problem> {
         let (name, _) = request.clone().into_parts();
         let action = ACTIONS.iter().find(|action| action.split(':').nth(1) == Some(&name));
         let action = action.copied().unwrap_or_default();
@@ -143,43 +150,34 @@ impl<'a> Reader<'a> {
         if action.starts_with("iam:") && account.is_none() && !is_own {
             return Err(Problem::not_allowed("The policies of another account are private."));
         }
-        self.actor.call(request.optional("Account", account)).await
-    }
-
-    async fn list(&self, arn: &str, request: Request, list: &str) -> Result<Vec<Value>, Problem> {
-        let (mut all, mut marker) = (Vec::new(), None);
-        loop {
-            let page = self.call(arn, request.clone().optional("Marker", marker)).await?;
-            all.extend_from_slice(items(&page[list]));
-            marker = page["Marker"].as_str().map(str::to_owned);
-            if marker.is_none() {
-                return Ok(all);
-            }
-        }
+        self.actor.call(request.optional(p::Account, account)).await
     }
 
     async fn policies_of_group(&self, arn: &str, name: &str) -> Result<Vec<Held>, Problem> {
         let group = Holder { kind: "Group", name };
         let (inline, attached) = tokio::try_join!(
-            self.list(arn, group.request("List*Policies"), "PolicyNames"),
-            self.list(arn, group.request("ListAttached*Policies"), "AttachedPolicies"),
+            all_pages(group.request(calls::ListUserPolicies), |page| self.call(arn, page)),
+            all_pages(group.request(calls::ListAttachedUserPolicies), |page| self.call(arn, page)),
         )?;
-        Ok(held(&inline, &attached, Some(name)))
+        Ok(held(&inline.policy_names, &attached.attached_policies, Some(name)))
     }
 
     /// Takes an ARN, also that of a session, or a name such as `user/ada`.
     pub async fn entity(&self, name: &str) -> Result<Entity, Problem> {
         // To look up one principal needs no permission.
         let found =
-            self.actor.call(Request::new("SearchIdentities").with("Principal", name)).await?;
-        let rows = items(&found["Identities"]);
+            self.actor.call(Request::new(calls::SearchIdentities).with(p::Principal, name)).await?;
+        let rows = found.identities.as_slice();
         let region = self.actor.profile.region.as_deref();
-        let row = rows.iter().find(|row| row["HomeRegion"].as_str() == region).or(rows.first());
+        let row = rows.iter().find(|row| row.home_region.as_deref() == region).or(rows.first());
         let row =
             row.ok_or_else(|| Problem::not_found(format!("There is no principal {name}.")))?;
-        let mut policies =
-            held(items(&row["InlinePolicies"]), items(&row["AttachedPolicies"]), None);
-        let hidden = items(&row["Hidden"]).iter().map(text);
+        let mut policies = held(
+            row.inline_policies.as_deref().unwrap_or_default(),
+            row.attached_policies.as_deref().unwrap_or_default(),
+            None,
+        );
+        let hidden = row.hidden.iter().map(String::as_str);
         let hidden: Vec<_> = hidden.filter(|action| action.starts_with("iam:")).collect();
         let mut incomplete = (!hidden.is_empty()).then(|| {
             Problem::not_allowed(format!(
@@ -187,14 +185,14 @@ impl<'a> Reader<'a> {
                 hidden.join(", ")
             ))
         });
-        let groups = items(&row["Groups"]).iter();
+        let groups = row.groups.as_deref().unwrap_or_default().iter();
         let groups =
-            groups.map(|it| self.policies_of_group(text(&row["Arn"]), text(&it["GroupName"])));
+            groups.map(|it| self.policies_of_group(row.arn.as_str(), it.group_name.as_str()));
         match try_join_all(groups).await {
             Ok(of_groups) => policies.extend(of_groups.concat()),
             Err(problem) => incomplete = Some(problem),
         }
-        policies.extend(row["PermissionsBoundary"].as_str().map(|arn| Held {
+        policies.extend(row.permissions_boundary.as_deref().map(|arn| Held {
             name: arn.rsplit('/').next().unwrap_or(arn).to_owned(),
             arn: Some(arn.to_owned()),
             group: None,
@@ -210,36 +208,38 @@ impl<'a> Reader<'a> {
         holder: Holder<'_>,
         name: &str,
     ) -> Result<String, Problem> {
-        let found = self.call(arn, holder.request("Get*Policy").with("PolicyName", name)).await?;
-        Ok(text(&found["PolicyDocument"]).to_owned())
+        let found =
+            self.call(arn, holder.request(calls::GetUserPolicy).with(p::PolicyName, name)).await?;
+        Ok(found.policy_document)
     }
 
     /// Returns the version of a managed policy that is in force.
     pub async fn managed(&self, arn: &str) -> Result<String, Problem> {
-        let policy = self.call(arn, Request::new("GetPolicy").with("PolicyArn", arn)).await?;
-        let version = text(&policy["Policy"]["DefaultVersionId"]);
-        let request =
-            Request::new("GetPolicyVersion").with("PolicyArn", arn).with("VersionId", version);
-        Ok(text(&self.call(arn, request).await?["PolicyVersion"]["Document"]).to_owned())
+        let policy = self.call(arn, Request::new(calls::GetPolicy).with(p::PolicyArn, arn)).await?;
+        let version = policy.entity().default_version_id.unwrap_or_default();
+        let request = Request::new(calls::GetPolicyVersion)
+            .with(p::PolicyArn, arn)
+            .with(p::VersionId, version);
+        Ok(self.call(arn, request).await?.policy_version.document.unwrap_or_default())
     }
 
     /// Returns the trust policy of a role in the account of an ARN.
     pub async fn trust(&self, arn: &str, name: &str) -> Result<String, Problem> {
-        let role = self.call(arn, Holder { kind: "Role", name }.request("Get*")).await?;
-        let policy = role["Role"]["AssumeRolePolicyDocument"].as_str().map(str::to_owned);
+        let role = self.call(arn, Holder { kind: "Role", name }.request(calls::GetUser)).await?;
+        let policy = role.entity().assume_role_policy_document;
         policy.ok_or_else(|| Problem::not_found("The role has no trust policy."))
     }
 }
 
-fn held(inline: &[Value], attached: &[Value], group: Option<&str>) -> Vec<Held> {
-    let held = |name: &Value, arn: &Value| Held {
-        name: text(name).to_owned(),
-        arn: arn.as_str().map(str::to_owned),
+fn held(inline: &[String], attached: &[AttachedPolicy], group: Option<&str>) -> Vec<Held> {
+    let held = |name: &str, arn: Option<&str>| Held {
+        name: name.to_owned(),
+        arn: arn.map(str::to_owned),
         group: group.map(str::to_owned),
         is_boundary: false,
     };
-    let attached = attached.iter().map(|it| held(&it["PolicyName"], &it["PolicyArn"]));
-    inline.iter().map(|name| held(name, &Value::Null)).chain(attached).collect()
+    let attached = attached.iter().map(|it| held(&it.policy_name, Some(&it.policy_arn)));
+    inline.iter().map(|name| held(name, None)).chain(attached).collect()
 }
 
 /// Returns whether a managed policy is one of those that nobody can change.

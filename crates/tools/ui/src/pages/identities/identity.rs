@@ -1,14 +1,15 @@
 //! One principal: its policies, and the keys that it has called.
 
+use keyward_api::actions::parameters as p;
+use keyward_api::responses::{FoundIdentity, HeldCertificate};
 use maud::{Markup, html};
-use serde_json::Value;
 
 use super::certificate_uses::CertificateUses;
 use super::iam::{Entity, Held, Holder, Reader, is_built_in};
 use super::reach::{access_keys, usable_keys};
 use super::{expiry, kind_of, state};
-use crate::html::{Link, Page, Section, Shell, Tone, badge, card, empty, facts, items, key_name};
-use crate::html::{notice, number, or_why, plural, short_name, table, text, times, verbatim};
+use crate::html::{Link, Page, Section, Shell, Tone, badge, card, empty, facts, key_name};
+use crate::html::{notice, number, or_why, plural, short_name, table, times, verbatim};
 use crate::pages::cost::usage::{Period, gaps};
 use crate::pages::explanation::findings::spread;
 use crate::pages::key::listing::listing;
@@ -26,18 +27,20 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
             .link("Search the identities", Link::to("/identities")),
         _ => problem,
     })?;
-    let (row, arn) = (&entity.row, text(&entity.row["Arn"]));
+    let (row, arn) = (&entity.row, entity.row.arn.as_str());
     let period = Period::of(visit, Period::QUARTER)?;
     let (policies, keys) =
         tokio::join!(policies(visit, &reader, &entity), keys(visit, &reader, arn, period));
-    let uses_keys = !matches!(text(&row["Kind"]), "operator" | "backup");
+    let uses_keys = !matches!(row.kind.as_str(), "operator" | "backup");
     let holdings = match uses_keys {
         true => Some(tokio::join!(usable_keys(&reader, arn), access_keys(&reader, arn))),
         false => None,
     };
     // The events of an account have only some calls of operators and backup identities.
     let uses = match uses_keys {
-        true => CertificateUses::of(&reader, arn, items(&row["Certificates"])).await,
+        true => {
+            CertificateUses::of(&reader, arn, row.certificates.as_deref().unwrap_or_default()).await
+        }
         false => None,
     };
     let body = html! {
@@ -47,7 +50,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
         @if entity.namesakes > 0 {
             (notice(Tone::Warning, html! {
                 "Several Regions have a principal with this ARN. This is the one of "
-                (verbatim(text(&row["HomeRegion"]))) ". The calls are those of all of them."
+                (verbatim(row.home_region.as_deref().unwrap_or_default())) ". The calls are those of all of them."
             }))
         }
         div.identity {
@@ -62,7 +65,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
                         (empty("It has no policies", "Its kind decides what it may do. It cannot use keys."))
                     }
                 }
-                @if let Some(trust) = row["TrustPolicy"].as_str() {
+                @if let Some(trust) = row.trust_policy.as_deref() {
                     (card("Trust policy", "Who may assume this role", document(trust)))
                 }
             }
@@ -83,7 +86,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     let usage = period.command(visit.now(), "key").option("--principal", Some(arn));
     let page = Page::new(Section::Identities, short_name(arn))
         .parent("Identities", Link::to("/identities"))
-        .badges(html! { @if row["Enabled"].is_boolean() { (state(row)) } })
+        .badges(html! { @if row.enabled.is_some() { (state(row)) } })
         .subtitle(html! { span.mono { (verbatim(arn)) } })
         .actions(actions)
         .body(body)
@@ -95,29 +98,27 @@ fn document(policy: &str) -> Markup {
     listing(spread(policy).as_deref().unwrap_or(policy), &[])
 }
 
-fn details(visit: &Visit, row: &Value, uses: Option<&CertificateUses>) -> Markup {
+fn details(visit: &Visit, row: &FoundIdentity, uses: Option<&CertificateUses>) -> Markup {
     let lines = |lines: Vec<Markup>| {
         html! {
             @if lines.is_empty() { span.muted { "None" } }
             @for line in lines { div { (line) } }
         }
     };
-    let list = |member: &str, show: &dyn Fn(&Value) -> Markup| {
-        row[member].as_array().map(|all| lines(all.iter().map(show).collect()))
-    };
+
     let tag =
-        |(name, value): (&String, &Value)| html! { (verbatim(name)) " = " (verbatim(text(value))) };
-    let certificate = |it: &Value| {
+        |(name, value): (&String, &String)| html! { (verbatim(name)) " = " (verbatim(value)) };
+    let certificate = |it: &HeldCertificate| {
         html! {
-            div.mono { (text(&it["Serial"])) }
-            @match times::parse(&it["NotAfter"]) {
-                _ if it["Revoked"] == true => (badge(Tone::Bad, "Revoked")),
+            div.mono { (it.serial.as_str()) }
+            @match times::parse(it.not_after.as_deref()) {
+                _ if it.revoked => (badge(Tone::Bad, "Revoked")),
                 Some(end) if end < visit.now() => { "Expired " (times::relative(end, visit.now())) },
-                _ => { "Expires " (expiry(visit, &it["NotAfter"])) },
+                _ => { "Expires " (expiry(visit, it.not_after.as_deref())) },
             }
             div.muted.small {
                 @match uses {
-                    Some(uses) => (uses.describe(text(&it["Serial"]))),
+                    Some(uses) => (uses.describe(it.serial.as_str())),
                     None => "Last use unknown",
                 }
             }
@@ -125,15 +126,23 @@ fn details(visit: &Visit, row: &Value, uses: Option<&CertificateUses>) -> Markup
     };
     let rows = [
         ("Kind", Some(html! { (kind_of(row)) })),
-        ("Description", row["Description"].as_str().filter(|it| !it.is_empty()).map(verbatim)),
-        ("Account", row["Account"].as_str().map(verbatim)),
-        ("Home Region", row["HomeRegion"].as_str().map(verbatim)),
-        ("Created", times::parse(&row["CreationDate"]).map(times::exact)),
-        ("Groups", list("Groups", &|group| verbatim(text(&group["GroupName"])))),
-        ("Tags", row["Tags"].as_object().map(|tags| lines(tags.iter().map(tag).collect()))),
-        ("Certificates", list("Certificates", &certificate)),
+        ("Description", row.description.as_deref().filter(|it| !it.is_empty()).map(verbatim)),
+        ("Account", Some(verbatim(&row.account))),
+        ("Home Region", row.home_region.as_deref().map(verbatim)),
+        ("Created", times::parse(row.creation_date.as_deref()).map(times::exact)),
+        (
+            "Groups",
+            row.groups
+                .as_ref()
+                .map(|all| lines(all.iter().map(|it| verbatim(&it.group_name)).collect())),
+        ),
+        ("Tags", row.tags.as_ref().map(|tags| lines(tags.iter().map(tag).collect()))),
+        (
+            "Certificates",
+            row.certificates.as_ref().map(|all| lines(all.iter().map(certificate).collect())),
+        ),
     ];
-    let hidden: Vec<_> = items(&row["Hidden"]).iter().map(text).collect();
+    let hidden = &row.hidden;
     html! {
         (facts(rows.into_iter().filter_map(|(name, value)| Some((name, value?)))))
         @if !hidden.is_empty() { p.muted.small { "To see more, you need " (hidden.join(", ")) "." } }
@@ -151,7 +160,7 @@ fn id_of(held: &Held) -> String {
 
 /// Lists the policies, and shows the chosen one.
 async fn policies(visit: &Visit, reader: &Reader<'_>, entity: &Entity) -> Markup {
-    let arn = text(&entity.row["Arn"]);
+    let arn = entity.row.arn.as_str();
     let chosen = match visit.param("policy") {
         Some(id) => entity.policies.iter().find(|held| id_of(held) == id),
         None => entity.policies.first(),
@@ -210,19 +219,19 @@ async fn keys(
     arn: &str,
     period: Period,
 ) -> Result<Markup, Problem> {
-    let request = period.request(visit.now(), "key").with("Principal", arn);
+    let request = period.request(visit.now(), "key").with(p::Principal, arn);
     let report = reader.call(arn, request).await?;
-    let count = |row: &Value, name: &str| row[name].as_u64().unwrap_or(0);
-    let mut rows: Vec<_> = items(&report["Rows"]).iter().collect();
-    rows.retain(|row| count(row, "Calls") > 0 && text(&row["Name"]).contains(":key/"));
-    rows.sort_by_key(|row| std::cmp::Reverse(count(row, "Calls")));
-    let row = |row: &&Value| {
-        let (key, denied) = (text(&row["Name"]), count(row, "Denied"));
+
+    let mut rows: Vec<_> = report.rows.iter().collect();
+    rows.retain(|row| row.figures.calls > 0 && row.name.contains(":key/"));
+    rows.sort_by_key(|row| std::cmp::Reverse(row.figures.calls));
+    let row = |row: &&keyward_usage::Row| {
+        let (key, denied) = (row.name.as_str(), row.figures.denied);
         let denials =
             Link::to("/audit").with("principal", arn).with("key", key).with("outcome", "denied");
         vec![
-            key_name(key, row["Alias"].as_str()),
-            html! { (number(count(row, "Calls"))) },
+            key_name(key, row.alias.as_deref()),
+            html! { (number(row.figures.calls)) },
             html! {
                 @if denied > 0 && visit.operator().is_ok() { a href=(denials) { (number(denied)) } }
                 @else { (number(denied)) }
@@ -230,8 +239,8 @@ async fn keys(
         ]
     };
     Ok(html! {
-        (gaps(&report["NotCovered"]))
-        @if report["Marker"].is_string() {
+        (gaps(&report))
+        @if report.marker.is_some() {
             p.muted { "It called more keys than this page reads. The command below lists all." }
         } @else if rows.len() > KEYS_MAX {
             p.muted { "The " (KEYS_MAX) " busiest of " (plural(rows.len() as u64, "key")) "." }

@@ -1,11 +1,12 @@
 //! What a principal holds: its access keys, and the keys that it can use.
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::SharedAccess;
 use keyward_commands::Request;
-use keyward_usage::review::{ReviewPage, SharedAccess};
 use maud::{Markup, html};
 
 use super::iam::{Holder, Reader};
-use crate::html::{empty, items, key_name, plural, short_name, table, text, times, verbatim};
+use crate::html::{empty, key_name, plural, short_name, table, times, verbatim};
 use crate::problem::Problem;
 
 const KEYS_MAX: usize = 50;
@@ -14,20 +15,21 @@ const KEYS_MAX: usize = 50;
 pub(super) async fn access_keys(reader: &Reader<'_>, arn: &str) -> Option<Result<Markup, Problem>> {
     let user = Holder::of(arn).filter(|holder| holder.kind == "User")?;
     let list = async {
-        let listed =
-            reader.call(arn, Request::new("ListAccessKeys").with("UserName", user.name)).await?;
+        let listed = reader
+            .call(arn, Request::new(calls::ListAccessKeys).with(p::UserName, user.name))
+            .await?;
         let mut rows = Vec::new();
-        for key in items(&listed["AccessKeyMetadata"]) {
-            let id = text(&key["AccessKeyId"]);
+        for key in &listed.access_key_metadata {
+            let id = key.access_key_id.as_str();
             let used = reader
-                .call(arn, Request::new("GetAccessKeyLastUsed").with("AccessKeyId", id))
+                .call(arn, Request::new(calls::GetAccessKeyLastUsed).with(p::AccessKeyId, id))
                 .await?;
             let date = |value| times::parse(value).map_or_else(|| html! { "Never" }, times::exact);
             rows.push(vec![
                 verbatim(id),
-                verbatim(text(&key["Status"])),
-                date(&key["CreateDate"]),
-                date(&used["AccessKeyLastUsed"]["LastUsedDate"]),
+                verbatim(&key.status),
+                date(key.create_date.as_deref()),
+                date(used.access_key_last_used.last_used_date.as_deref()),
             ]);
         }
         Ok(match rows.is_empty() {
@@ -44,9 +46,9 @@ pub(super) async fn usable_keys(reader: &Reader<'_>, arn: &str) -> Result<Markup
             html! { p.muted { "To see them, you need the managed policy KeywardAuditor." } },
         );
     }
-    let response = reader.call(arn, Request::new("ReviewAccess").with("Principal", arn)).await?;
-    let is_partial = response["Marker"].is_string();
-    let page: ReviewPage = serde_json::from_value(response).map_err(Problem::unreadable)?;
+    let page = reader.call(arn, Request::new(calls::ReviewAccess).with(p::Principal, arn)).await?;
+    let is_partial = page.marker.is_some();
+
     let names = |set: usize| -> Vec<&str> {
         let places = page.sets.get(set).into_iter().flatten();
         places.filter_map(|at| Some(page.names.get(*at)?.as_str())).collect()

@@ -2,15 +2,16 @@
 
 mod row;
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::KeyAccess;
 use keyward_commands::Request;
 use maud::{Markup, Render, html};
-use serde_json::Value;
 
 use self::row::{Row, Table};
 use super::{Key, Tab};
 use crate::actor::May;
-use crate::html::{AFTER, Follow, Shell, Tone, choices, empty, items, live, notice, number};
-use crate::html::{pager, plural, progress, text, times, verbatim};
+use crate::html::{AFTER, Follow, Shell, Tone, choices, empty, live, notice, number};
+use crate::html::{pager, plural, progress, times, verbatim};
 use crate::pages::cost::usage::{PERIOD, Period};
 use crate::problem::Problem;
 use crate::reply::Outcome;
@@ -111,14 +112,14 @@ fn require(may: &May) -> Result<(), Problem> {
     }
 }
 
-async fn search(visit: &Visit, key: &Key, query: &Query<'_>) -> Result<Value, Problem> {
-    let request = Request::new("ListKeyAccess")
-        .with("KeyId", &key.arn)
-        .optional("Text", query.search)
-        .optional("Show", query.show)
-        .with("Since", &times::rfc3339(query.since))
-        .optional("Marker", visit.param(FROM).or(visit.param(AFTER)))
-        .optional("MaxItems", Some(ROWS - query.found));
+async fn search(visit: &Visit, key: &Key, query: &Query<'_>) -> Result<KeyAccess, Problem> {
+    let request = Request::new(calls::ListKeyAccess)
+        .with(p::KeyId, &key.arn)
+        .optional(p::Text, query.search)
+        .optional(p::Show, query.show)
+        .with(p::Since, times::rfc3339(query.since))
+        .optional(p::Marker, visit.param(FROM).or(visit.param(AFTER)))
+        .optional(p::MaxItems, Some(ROWS - query.found));
     visit.analyst()?.call(request).await
 }
 
@@ -149,17 +150,17 @@ fn toolbar(visit: &Visit, key: &Key, query: &Query<'_>, has_can: bool, has_did: 
     }
 }
 
-fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &Value) -> Markup {
+fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &KeyAccess) -> Markup {
     let table = Table {
         visit,
         key,
         since: query.since,
-        has_can: found["AccessHidden"] != true,
-        has_did: found["UsageHidden"] != true,
-        has_gaps: !items(&found["NotCovered"]).is_empty(),
+        has_can: !found.access_hidden,
+        has_did: !found.usage_hidden,
+        has_gaps: !found.not_covered.is_empty(),
     };
-    let rows: Vec<_> = items(&found["Principals"]).iter().map(Row::of).collect();
-    let (count, marker) = (query.found + rows.len(), found["Marker"].as_str());
+    let rows: Vec<_> = found.principals.iter().map(Row::of).collect();
+    let (count, marker) = (query.found + rows.len(), found.marker.as_deref());
     let more = marker.filter(|_| count < ROWS);
     let more = more.map(|marker| visit.here().with(FROM, marker).with(FOUND, count));
     let is_whole = marker.or(visit.param(AFTER)).or(visit.param(FROM)).is_none();
@@ -167,14 +168,14 @@ fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &Value) -> Markup
         @if is_whole && count > 0 && query.show.is_none() && query.search.is_none() {
             (summary(&table, &rows, query.period))
         }
-        (gaps(&found["NotCovered"]))
+        (gaps(&found.not_covered))
         @if count > 0 || more.is_some() {
             (table.render(&rows, query.period))
         } @else {
             (nobody(visit, key, query))
         }
         @if let Some(more) = &more {
-            (progress(found["Searched"].as_f64(), html! {
+            (progress(Some(found.searched), html! {
                 "Checking more principals. " a href=(more) { "Continue" }
             }))
         } @else {
@@ -182,7 +183,7 @@ fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &Value) -> Markup
         }
         @if count > 0 && table.has_can {
             (table.legend())
-            p.muted.small { (text(&found["NotIncluded"])) }
+            p.muted.small { (found.not_included.as_deref().unwrap_or_default()) }
         }
     };
     live("principals", &more.map_or(Follow::Nothing, Follow::MoreRows), content)
@@ -212,15 +213,14 @@ fn summary(table: &Table<'_>, rows: &[Row<'_>], period: Period) -> Markup {
 }
 
 /// Says what the usage of a response lacks, from its member `NotCovered`.
-pub(super) fn gaps(not_covered: &Value) -> Markup {
-    let gaps = items(not_covered);
+pub(super) fn gaps(gaps: &[String]) -> Markup {
     let list = html! {
         details {
             summary {
                 "Some calls may be missing, so access can be in use although no call is shown ("
                 (plural(gaps.len() as u64, "reason")) ")"
             }
-            ul { @for gap in gaps { li { (verbatim(text(gap))) } } }
+            ul { @for gap in gaps { li { (verbatim(gap)) } } }
         }
     };
     html! { @if !gaps.is_empty() { (notice(Tone::Warning, list)) } }

@@ -8,7 +8,7 @@ use maud::{Markup, html};
 
 use super::{Key, Tab, last_use};
 use crate::actor::{Actor, May};
-use crate::html::{Shell, input, text, verbatim};
+use crate::html::{Shell, input, verbatim};
 use crate::problem::Problem;
 use crate::reply::{Outcome, Reply};
 use crate::visit::Visit;
@@ -129,16 +129,16 @@ impl Change {
         let name = visit.field("name");
         Ok(match self {
             Self::Enable => {
-                change!(user, key.enable_key, v1::EnableKeyRequest { key_id }).await?;
+                user.rpc(v1::EnableKeyRequest { key_id }).await?;
                 "The key is enabled, on every node of this Region.".to_owned()
             }
             Self::Disable => {
-                change!(user, key.disable_key, v1::DisableKeyRequest { key_id }).await?;
+                user.rpc(v1::DisableKeyRequest { key_id }).await?;
                 "The key is disabled: every node of this Region rejects it.".to_owned()
             }
             Self::Rotate => {
                 let request = v1::RotateKeyOnDemandRequest { key_id, ..Default::default() };
-                change!(user, key.rotate_key_on_demand, request).await?;
+                user.rpc(request).await?;
                 match key.id.starts_with("mrk-") {
                     true => "The rotation has started. The new material is used once every Region has it.",
                     false => "The key was rotated. Old ciphertexts can still be decrypted.",
@@ -152,7 +152,7 @@ impl Change {
             }
             Self::DisableRotation => {
                 let request = v1::DisableKeyRotationRequest { key_id };
-                change!(user, key.disable_key_rotation, request).await?;
+                user.rpc(request).await?;
                 "The key no longer rotates automatically.".to_owned()
             }
             Self::Tag => {
@@ -161,12 +161,12 @@ impl Change {
                     tag_value: visit.field("value").to_owned(),
                 };
                 let request = v1::TagResourceRequest { key_id, tags: vec![tag] };
-                change!(user, key.tag_resource, request).await?;
+                user.rpc(request).await?;
                 format!("The tag {name} is set.")
             }
             Self::Untag => {
                 let request = v1::UntagResourceRequest { key_id, tag_keys: vec![name.to_owned()] };
-                change!(user, key.untag_resource, request).await?;
+                user.rpc(request).await?;
                 format!("The key no longer has the tag {name}.")
             }
             Self::Alias => {
@@ -176,7 +176,7 @@ impl Change {
             }
             Self::CancelDeletion => {
                 let request = v1::CancelKeyDeletionRequest { key_id };
-                change!(user, key.cancel_key_deletion, request).await?;
+                user.rpc(request).await?;
                 "The deletion is cancelled. The key is not enabled yet.".to_owned()
             }
         })
@@ -224,7 +224,7 @@ pub(crate) async fn submit(visit: &Visit, name: &str, change: &str) -> Outcome {
 
 pub(crate) async fn create_alias(user: &Actor, key: String, alias: &str) -> Result<(), Problem> {
     let request = v1::CreateAliasRequest { alias_name: alias.to_owned(), target_key_id: key };
-    change!(user, key.create_alias, request).await.map(drop)
+    user.rpc(request).await.map(drop)
 }
 
 pub(crate) async fn enable_rotation(
@@ -233,7 +233,7 @@ pub(crate) async fn enable_rotation(
     days: i32,
 ) -> Result<(), Problem> {
     let request = v1::EnableKeyRotationRequest { key_id, rotation_period_in_days: Some(days) };
-    change!(user, key.enable_key_rotation, request).await.map(drop)
+    user.rpc(request).await.map(drop)
 }
 
 /// Adds `alias/` to a typed name that lacks it.
@@ -266,11 +266,11 @@ pub(crate) fn needs_approval() -> Markup {
 /// Returns the buttons beside the key's title, and why some are disabled.
 pub(super) fn buttons(visit: &Visit, key: &Key) -> Markup {
     const DELETE: &str = "kms:ScheduleKeyDeletion";
-    let state = text(&key.row["KeyState"]);
+    let state = key.row.key_state.as_deref().unwrap_or_default();
     let is_or_unknown =
-        |member: &str, value: &str| key.row[member].as_str().is_none_or(|it| it == value);
-    let can_rotate =
-        is_or_unknown("KeySpec", "SYMMETRIC_DEFAULT") && is_or_unknown("Origin", "AWS_KMS");
+        |member: &Option<String>, value: &str| member.as_ref().is_none_or(|it| it == value);
+    let can_rotate = is_or_unknown(&key.row.key_spec, "SYMMETRIC_DEFAULT")
+        && is_or_unknown(&key.row.origin, "AWS_KMS");
     let offers = [
         (Change::Enable, "Enable", state != "Enabled"),
         (Change::Disable, "Disable", state != "Disabled"),
@@ -325,7 +325,7 @@ fn confirmation(visit: &Visit, key: &Key, change: Change, label: &str) -> Markup
                 p {
                     "Every use of the key in this Region fails until you enable it again."
                     }
-                @if key.row["LastUsed"].is_string() { p { "Last use: " (last_use(visit, &key.row)) } }
+                @if key.row.last_used.is_some() { p { "Last use: " (last_use(visit, &key.row)) } }
             } @else {
                 p { "New ciphertexts get new key material. Old ones can still be decrypted." }
             }

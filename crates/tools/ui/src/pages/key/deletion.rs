@@ -3,20 +3,21 @@
 use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
+use keyward_api::actions::{calls, parameters as p};
 use keyward_api::request_review::DeletionReview;
+use keyward_api::responses::{AccessRow, FoundKey, KeyAccess, MadeCalls};
 use keyward_api::{Operation, Plane};
 use keyward_commands::Request;
 use keyward_model::limits::PENDING_WINDOW_DAYS_DEFAULT;
 use keyward_model::{KeySpec, KeyState};
 use keyward_proto::v1;
 use maud::{Markup, html};
-use serde_json::{Value, json};
 
 use super::changes::{self, Change};
 use super::{Key, Tab, details, gaps, grants, is_hidden, last_use};
 use crate::actor::May;
-use crate::html::{Page, Shell, Tone, card, facts, items, notice, number, plural};
-use crate::html::{principal, table, text, times, verbatim};
+use crate::html::{Page, Shell, Tone, card, facts, notice, number, plural};
+use crate::html::{principal, table, times, verbatim};
 use crate::pages::approvals::asked_deletion;
 use crate::pages::cost::usage::check_permission;
 use crate::problem::Problem;
@@ -55,7 +56,7 @@ async fn schedule(visit: &Visit, key: &Key) -> Result<String, Problem> {
         key_id: key.reference.clone(),
         pending_window_in_days: Some(days),
     };
-    let scheduled = change!(user, key.schedule_key_deletion, request).await?;
+    let scheduled = user.rpc(request).await?;
     let when = match &scheduled.deletion_date {
         Some(date) => format!("on {}", times::text(times::of_proto(date))),
         None => format!("{days} days after its last replica"),
@@ -108,12 +109,13 @@ pub(crate) async fn reviewed(
     name: &str,
     review: DeletionReview,
 ) -> Result<Markup, Problem> {
-    let row = json!({
-        "KeySpec": review.key_spec,
-        "KeyUsage": review.key_usage,
-        "LastUsed": review.last_used,
-        "Aliases": review.aliases,
-    });
+    let row = FoundKey {
+        key_spec: Some(review.key_spec),
+        key_usage: Some(review.key_usage),
+        last_used: review.last_used,
+        aliases: Some(review.aliases),
+        ..FoundKey::default()
+    };
     let key = Key { row, ..Key::load(visit, name).await? };
     let names = review.grantees.iter().map(String::as_str).collect();
     let grantees = grants_of(&key, &names, &plural(review.grants as u64, "grant"));
@@ -131,14 +133,14 @@ fn recent(visit: &Visit) -> String {
     times::rfc3339(visit.now() - RECENT_DAYS * times::DAY)
 }
 
-async fn callers(visit: &Visit, key: &Key, since: &str) -> Result<Value, Problem> {
+async fn callers(visit: &Visit, key: &Key, since: &str) -> Result<KeyAccess, Problem> {
     let analyst = visit.analyst()?;
     check_permission(analyst).await?;
-    let request = Request::new("ListKeyAccess").with("KeyId", &key.arn).with("Show", "used");
+    let request = Request::new(calls::ListKeyAccess).with(p::KeyId, &key.arn).with(p::Show, "used");
     let found = analyst
-        .call(request.with("Since", since).optional("MaxItems", Some(CALLERS_SHOWN)))
+        .call(request.with(p::Since, since).optional(p::MaxItems, Some(CALLERS_SHOWN)))
         .await?;
-    if found["UsageHidden"] == true {
+    if found.usage_hidden {
         return Err(Problem::not_allowed(
             "You may not see the usage of this key (keyward:GetUsage).",
         ));
@@ -146,13 +148,14 @@ async fn callers(visit: &Visit, key: &Key, since: &str) -> Result<Value, Problem
     Ok(found)
 }
 
-fn recent_use(visit: &Visit, key: &Key, callers: &Result<Value, Problem>) -> Markup {
-    let found = callers.as_ref().unwrap_or(&Value::Null);
-    let principals = items(&found["Principals"]);
-    let is_whole = found["Marker"].is_null();
-    let missing = items(&found["NotCovered"]).iter().map(text);
+fn recent_use(visit: &Visit, key: &Key, callers: &Result<KeyAccess, Problem>) -> Markup {
+    let nothing = KeyAccess::default();
+    let found = callers.as_ref().unwrap_or(&nothing);
+    let principals = found.principals.as_slice();
+    let is_whole = found.marker.is_none();
+    let missing = found.not_covered.iter().map(String::as_str);
     let missing: BTreeSet<_> = missing.chain(key.gaps.iter().map(String::as_str)).collect();
-    let last = times::parse(&key.row["LastUsed"]);
+    let last = times::parse(key.row.last_used.as_deref());
     let is_recent = last.is_some_and(|last| visit.now() - last < RECENT_DAYS * times::DAY);
     let (tone, verdict) = match principals.len() as u64 {
         0 if is_recent => (Tone::Bad, format!("The key was used in the last {RECENT_DAYS} days.")),
@@ -190,19 +193,19 @@ fn recent_use(visit: &Visit, key: &Key, callers: &Result<Value, Problem>) -> Mar
     }
 }
 
-fn caller(visit: &Visit, key: &Key, caller: &Value) -> Vec<Markup> {
-    let is_use = |did: &&Value| {
-        let operation = Operation::named(text(&did["Operation"]));
-        operation.is_some_and(|it| it.plane() == Plane::Use) && did["LastHour"].is_string()
+fn caller(visit: &Visit, key: &Key, caller: &AccessRow) -> Vec<Markup> {
+    let is_use = |did: &&MadeCalls| {
+        let operation = Operation::named(did.operation.as_str());
+        operation.is_some_and(|it| it.plane() == Plane::Use) && did.last_hour.is_some()
     };
-    let uses: Vec<_> = items(&caller["Did"]).iter().filter(is_use).collect();
-    let names: Vec<_> = uses.iter().map(|did| text(&did["Operation"])).collect();
-    let count = |member: &str| uses.iter().filter_map(|did| did[member].as_u64()).sum::<u64>();
-    let last = uses.iter().filter_map(|did| times::parse(&did["LastHour"])).max();
+    let uses: Vec<_> = caller.did.iter().filter(is_use).collect();
+    let names: Vec<_> = uses.iter().map(|did| did.operation.as_str()).collect();
+    let allowed = uses.iter().map(|did| did.calls.saturating_sub(did.denied)).sum::<u64>();
+    let last = uses.iter().filter_map(|did| times::parse(did.last_hour.as_deref())).max();
     vec![
-        principal(text(&caller["Arn"]), Some(&key.account)),
+        principal(&caller.arn, Some(&key.account)),
         html! { (names.join(", ")) },
-        html! { (number(count("Calls").saturating_sub(count("Denied")))) },
+        html! { (number(allowed)) },
         last.map(|hour| times::hour(hour, visit.now())).unwrap_or_default(),
     ]
 }
@@ -262,10 +265,10 @@ fn consequences(
 ) -> Markup {
     let unknown = |why: &str| html! { strong { "Unknown. " } span.muted { (why) } };
     let known = |part: Result<Markup, Problem>| part.unwrap_or_else(|it| unknown(it.message()));
-    let has_public_key =
-        KeySpec::named(text(&key.row["KeySpec"])).is_some_and(KeySpec::is_asymmetric);
+    let has_public_key = KeySpec::named(key.row.key_spec.as_deref().unwrap_or_default())
+        .is_some_and(KeySpec::is_asymmetric);
     let data = html! {
-        @match text(&key.row["KeyUsage"]) {
+        @match key.row.key_usage.as_deref().unwrap_or_default() {
             "SIGN_VERIFY" => "Nobody can sign with it again, or have the Region verify its signatures.",
             "GENERATE_VERIFY_MAC" => "Its MACs can no longer be verified.",
             "KEY_AGREEMENT" | "ENCAPSULATE_DECAPSULATE" => "Its shared secrets can no longer be derived.",
@@ -273,10 +276,10 @@ fn consequences(
         }
         @if has_public_key { " Those who have its public key use that without any call." }
     };
-    let names = items(&key.row["Aliases"]);
+    let names = key.row.aliases();
     let aliases = html! {
         @if !names.is_empty() {
-            div.line { @for name in names { span.pair { (verbatim(text(name))) } } }
+            div.line { @for name in names { span.pair { (verbatim(name)) } } }
         }
         @if is_hidden(&key.row, "kms:ListAliases") {
             span.muted { "To see them all, you need kms:ListAliases." }

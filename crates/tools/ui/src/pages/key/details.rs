@@ -6,8 +6,8 @@ use maud::{Markup, html};
 use super::changes::Change;
 use super::{Key, Tab, gaps, is_hidden, last_use, pair};
 use crate::actor::May;
-use crate::html::{AFTER, Shell, Tone, badge, card, facts, items, notice, or_why, pager};
-use crate::html::{table, text, times, verbatim};
+use crate::html::{AFTER, Shell, Tone, badge, card, facts, notice, or_why, pager};
+use crate::html::{table, times, verbatim};
 use crate::pages::keys::types;
 use crate::problem::Problem;
 use crate::reply::Outcome;
@@ -61,16 +61,16 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
 
 async fn describe(visit: &Visit, key: &Key) -> Result<v1::KeyMetadata, Problem> {
     let request = v1::DescribeKeyRequest { key_id: key.reference.clone(), ..Default::default() };
-    let found = ask!(key.user_for(visit, "kms:DescribeKey")?, key.describe_key, request).await?;
+    let found = key.user_for(visit, "kms:DescribeKey")?.rpc(request).await?;
     Ok(found.key_metadata.unwrap_or_default())
 }
 
 fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Problem>) -> Markup {
     let row = &key.row;
     let mono = |value: &str| html! { span.mono { (verbatim(value)) } };
-    let given = |member: &str| row[member].as_str().filter(|value| !value.is_empty());
+
     let metadata = described.as_ref().ok();
-    let origin = metadata.map(|it| it.origin.as_str()).or(given("Origin"));
+    let origin = metadata.map(|it| it.origin.as_str()).or(row.origin.as_deref());
     let algorithms = metadata.map(|it| {
         let lists = [
             &it.encryption_algorithms,
@@ -85,9 +85,9 @@ fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Prob
     let rows = [
         ("Id", Some(mono(&key.id))),
         ("Account", Some(mono(&key.account))),
-        ("Description", given("Description").map(verbatim)),
-        ("Type", given("KeySpec").map(|spec| html! { (types::spec_label(spec)) })),
-        ("Purpose", given("KeyUsage").map(|usage| html! { (types::usage_label(usage)) })),
+        ("Description", row.description.as_deref().filter(|it| !it.is_empty()).map(verbatim)),
+        ("Type", row.key_spec.as_deref().map(|spec| html! { (types::spec_label(spec)) })),
+        ("Purpose", row.key_usage.as_deref().map(|usage| html! { (types::usage_label(usage)) })),
         ("Algorithms", algorithms),
         ("Key material", origin.map(|origin| html! { (types::origin_label(origin)) })),
         ("Key store", metadata.and_then(|it| it.custom_key_store_id.as_deref()).map(mono)),
@@ -96,8 +96,8 @@ fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Prob
             metadata.and_then(|it| it.xks_key_configuration.as_ref()).map(|it| mono(&it.id)),
         ),
         ("Material expires", expiry.map(times::exact)),
-        ("Created", times::parse(&row["CreationDate"]).map(times::exact)),
-        ("Deletion", times::parse(&row["DeletionDate"]).map(times::exact)),
+        ("Created", times::parse(row.creation_date.as_deref()).map(times::exact)),
+        ("Deletion", times::parse(row.deletion_date.as_deref()).map(times::exact)),
         ("Last use", Some(last_use(visit, row))),
     ];
     html! {
@@ -115,10 +115,10 @@ fn hidden(permission: &str) -> Markup {
 }
 
 fn aliases(visit: &Visit, key: &Key) -> Markup {
-    let aliases = items(&key.row["Aliases"]);
+    let aliases = key.row.aliases();
     html! {
         @if !aliases.is_empty() {
-            div.line { @for alias in aliases { span.pair { (verbatim(text(alias))) } } }
+            div.line { @for alias in aliases { span.pair { (verbatim(alias)) } } }
         }
         @if is_hidden(&key.row, "kms:ListAliases") {
             (hidden("kms:ListAliases"))
@@ -130,7 +130,7 @@ fn aliases(visit: &Visit, key: &Key) -> Markup {
 }
 
 fn tags(visit: &Visit, key: &Key) -> Markup {
-    let tags = key.row["Tags"].as_object().filter(|tags| !tags.is_empty());
+    let tags = key.row.tags.as_ref().filter(|tags| !tags.is_empty());
     let may_remove = Change::Untag.may(key);
     let tag = |name: &str, value: &str| {
         let content = html! {
@@ -143,7 +143,7 @@ fn tags(visit: &Visit, key: &Key) -> Markup {
     };
     html! {
         @if let Some(tags) = tags {
-            div.stack.tight.tags { @for (name, value) in tags { (tag(name, text(value))) } }
+            div.stack.tight.tags { @for (name, value) in tags { (tag(name, value)) } }
             @if let May::No(reason) = &may_remove {
                 @if may_remove != Change::Tag.may(key) { p.muted.small { (reason) } }
             }
@@ -158,7 +158,7 @@ fn tags(visit: &Visit, key: &Key) -> Markup {
 
 /// Returns nothing for a key that cannot be rotated.
 async fn rotation(visit: &Visit, key: &Key, metadata: Option<&v1::KeyMetadata>) -> Option<Markup> {
-    let spec = key.row["KeySpec"].as_str();
+    let spec = key.row.key_spec.as_deref();
     if spec.is_some_and(|spec| spec != "SYMMETRIC_DEFAULT")
         || metadata.is_some_and(|it| it.custom_key_store_id.is_some())
     {
@@ -178,7 +178,7 @@ async fn schedule(
 ) -> Result<Markup, Problem> {
     let user = key.user_for(visit, "kms:GetKeyRotationStatus")?;
     let request = v1::GetKeyRotationStatusRequest { key_id: key.reference.clone() };
-    let status = ask!(user, key.get_key_rotation_status, request).await?;
+    let status = user.rpc(request).await?;
     let regions = metadata.and_then(|it| it.multi_region_configuration.as_ref());
     let replica = regions.filter(|it| it.multi_region_key_type == "REPLICA");
     let next = status.next_rotation_date.as_ref().map(times::of_proto);
@@ -215,7 +215,7 @@ async fn materials(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
         marker: visit.param(AFTER).map(str::to_owned),
     };
     let user = key.user_for(visit, "kms:ListKeyRotations")?;
-    let found = ask!(user, key.list_key_rotations, request).await?;
+    let found = user.rpc(request).await?;
     let row = |material: &v1::RotationsListEntry| {
         let state = match material.key_material_state.as_str() {
             _ if material.import_state.as_deref() == Some("PENDING_IMPORT") => {
@@ -257,7 +257,7 @@ pub(super) async fn replication(
 ) -> Result<v1::GetKeyReplicationStatusResponse, Problem> {
     let user = key.user_for(visit, "kms:GetKeyReplicationStatus")?;
     let request = v1::GetKeyReplicationStatusRequest { key_id: key.reference.clone() };
-    ask!(user, key.get_key_replication_status, request).await
+    user.rpc(request).await
 }
 
 async fn replicas(visit: &Visit, key: &Key) -> Result<Markup, Problem> {

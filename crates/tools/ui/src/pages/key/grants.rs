@@ -19,7 +19,7 @@ pub(super) async fn list(
         marker: marker.map(str::to_owned),
         ..Default::default()
     };
-    ask!(key.user_for(visit, "kms:ListGrants")?, key.list_grants, request).await
+    key.user_for(visit, "kms:ListGrants")?.rpc(request).await
 }
 
 pub(super) fn grantee(grant: &v1::GrantListEntry) -> &str {

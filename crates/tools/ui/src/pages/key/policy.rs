@@ -81,7 +81,7 @@ async fn read(visit: &Visit, key: &Key) -> Result<Result<String, Problem>, Probl
         Err(problem) => return Err(problem),
     };
     let request = v1::GetKeyPolicyRequest { key_id: key.arn.clone(), policy_name: None };
-    Ok(Ok(ask!(user, key.get_key_policy, request).await?.policy))
+    Ok(Ok(user.rpc(request).await?.policy))
 }
 
 /// Returns whether the analyst may lint, and whether it may preview.
@@ -155,7 +155,7 @@ async fn review_or_save(visit: &Visit, key: &Key, text: &str) -> Outcome {
             policy: text.to_owned(),
             bypass_policy_lockout_safety_check: !visit.field(BYPASS).is_empty(),
         };
-        match change!(user, key.put_key_policy, request).await {
+        match user.rpc(request).await {
             Ok(_) => return Ok(Reply::done(key.tab(Tab::Policy), "The key policy was saved.")),
             Err(problem) => failure = Some(problem),
         }

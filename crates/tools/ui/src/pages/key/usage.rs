@@ -1,8 +1,8 @@
 //! The calls and the cost of a key, over time and by operation.
 
+use keyward_api::actions::parameters as p;
 use keyward_usage::{Report, Row};
 use maud::{Markup, html};
-use serde::Deserialize;
 
 use super::{Key, Tab};
 use crate::html::charts::{Colour, bar};
@@ -27,11 +27,10 @@ async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<M
     check_permission(analyst).await?;
     let (usage, operations) = tokio::join!(
         Usage::load(analyst, period, now, Some(&key.arn)),
-        analyst.call(period.request(now, "operation").with("KeyId", &key.arn)),
+        analyst.call(period.request(now, "operation").with(p::KeyId, &key.arn)),
     );
     let usage = usage?;
-    let operations =
-        operations.and_then(|it| Report::deserialize(&it).map_err(Problem::unreadable));
+
     let total = &usage.report.total;
     let records = Link::to("/audit").with("key", &key.arn);
     let records = html! { @if visit.operator().is_ok() { a href=(records) { "Audit records" } } };
@@ -55,7 +54,7 @@ async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<M
 fn by_operation(report: Report) -> Markup {
     let mut rows: Vec<_> = report.rows.into_iter().filter(|row| row.figures.calls > 0).collect();
     rows.sort_by_key(|row| std::cmp::Reverse(row.figures.calls));
-    let row = |Row { name, figures }: Row| {
+    let row = |Row { name, figures, .. }: Row| {
         let counts = [figures.calls, figures.denied, figures.throttled, figures.failed];
         let counts = counts.map(|count| html! { span.muted[count == 0] { (number(count)) } });
         let share = bar(figures.calls as f64 / report.total.calls as f64, Colour::Main);

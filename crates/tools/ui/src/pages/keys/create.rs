@@ -100,7 +100,7 @@ impl NewKey {
         }
         let Some(alias) = &self.alias else { return Ok(()) };
         let request = v1::DescribeKeyRequest { key_id: alias.clone(), ..Default::default() };
-        match ask!(user, key.describe_key, request).await {
+        match user.rpc(request).await {
             Ok(_) => Err(Problem::invalid(format!("{alias} already exists. No key was created."))
                 .next("Choose another alias.")
                 .link("Show the key that has it", Link::key(alias))),
@@ -119,7 +119,7 @@ impl NewKey {
             key_usage: Some(self.usage.to_string()),
             ..Default::default()
         };
-        let created = change!(user, key.create_key, request).await?;
+        let created = user.rpc(request).await?;
         let id = created.key_metadata.unwrap_or_default().key_id;
         // The parameters fill the forms with which the person repeats a step.
         let mut details = Link::key(&id).then("details");

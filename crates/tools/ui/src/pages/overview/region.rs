@@ -2,14 +2,15 @@
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use keyward_api::actions::calls;
 use keyward_commands::{Health, Verdict, judge_from_here};
 use keyward_proto::v1;
 use maud::{Markup, html};
 
 use super::part::within;
 use super::picture;
+use crate::html::verbatim;
 use crate::html::{Follow, Link, Tone, account_of, badge, card, facts, notice, principal, prose};
-use crate::html::{text, verbatim};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -25,7 +26,7 @@ pub(super) async fn show(
     is_down: &AtomicBool,
 ) -> Result<(Markup, Follow), Problem> {
     let Ok(operator) = visit.operator() else { return for_user(visit, is_down).await };
-    let status = ask!(operator, operator.cluster_status, v1::ClusterStatusRequest {});
+    let status = operator.rpc(v1::ClusterStatusRequest {});
     let status = match within(5, status).await {
         Ok(status) => status,
         Err(problem) if problem.status.is_server_error() => {
@@ -51,7 +52,7 @@ pub(super) async fn show(
         Health::NotServing => Ok(Vec::new()),
         _ => {
             let request = v1::DescribeRegionsRequest::default();
-            let described = within(3, ask!(operator, region.describe_regions, request)).await;
+            let described = within(3, operator.rpc(request)).await;
             described.map(|region| region.links)
         }
     };
@@ -115,15 +116,15 @@ fn failing_link(region: &str, why: &str) -> Markup {
 
 /// Only operators may ask about nodes. Any caller sees whether the Region serves it.
 async fn for_user(visit: &Visit, is_down: &AtomicBool) -> Result<(Markup, Follow), Problem> {
-    let request = keyward_commands::Request::new("CheckPermissions");
+    let request = keyward_commands::Request::new(calls::CheckPermissions);
     let found = within(5, visit.user()?.call(request)).await.inspect_err(|problem| {
         is_down.store(problem.status.is_server_error(), Ordering::Relaxed);
     })?;
-    let arn = text(&found["Arn"]);
+    let arn = found.arn.as_str();
     let content = html! {
         (facts([
-            ("Region", html! { (text(&found["Region"])) }),
-            ("Account", html! { (text(&found["Account"])) }),
+            ("Region", html! { (found.region.as_str()) }),
+            ("Account", html! { (found.account.as_str()) }),
             ("You are", principal(arn, account_of(arn))),
         ]))
         div.buttons {

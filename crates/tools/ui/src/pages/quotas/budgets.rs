@@ -17,7 +17,7 @@ pub(super) async fn show(
     selection: &Selection,
 ) -> Result<(Markup, Follow), Problem> {
     let request = v1::ListBudgetsRequest { account: selection.account() };
-    let listed = ask!(visit.operator()?, quota.list_budgets, request).await?;
+    let listed = visit.operator()?.rpc(request).await?;
     let budgets: Vec<_> = listed.budgets.iter().filter(|one| one.used_bytes.is_some()).collect();
     let omitted = listed.omitted_accounts + budgets.len().saturating_sub(ROWS) as u64;
     let row = |budget: &v1::Budget| {

@@ -125,7 +125,7 @@ pub(super) async fn show(
 
 /// Says why no limit has counted a call, and returns whether there are quotas.
 async fn unused(operator: &Actor) -> Result<(Markup, bool), Problem> {
-    let quotas = ask!(operator, quota.list_quotas, v1::ListQuotasRequest {}).await?.quotas;
+    let quotas = operator.rpc(v1::ListQuotasRequest {}).await?.quotas;
     let content = match quotas.len() as u64 {
         0 => {
             let example = Shell::new("quota set --each-principal --limit 500/s");

@@ -1,9 +1,11 @@
 //! A call to simulate: as an address, as a request, and as a command.
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{Simulated, Simulation};
 use keyward_commands::Request;
 use serde_json::Value;
 
-use crate::html::{Link, Shell, account_of, is_invisible, text};
+use crate::html::{Link, Shell, account_of, is_invisible};
 use crate::pages::identities::iam::Reader;
 use crate::problem::Problem;
 
@@ -20,15 +22,14 @@ pub(crate) struct Question<'a> {
 
 impl<'a> Question<'a> {
     /// Takes the member `Simulation` of an explanation.
-    pub fn of(simulation: &'a Value) -> Option<Self> {
-        let context = simulation["Context"].as_object().into_iter().flatten();
-        Some(Self {
-            principal: simulation["Principal"].as_str()?,
-            action: simulation["ActionName"].as_str()?,
-            key: simulation["KeyId"].as_str(),
-            resource: simulation["ResourceArn"].as_str(),
-            context: context.map(|(name, value)| (name.clone(), text(value).to_owned())).collect(),
-        })
+    pub fn of(simulation: &'a Simulation) -> Self {
+        Self {
+            principal: &simulation.principal,
+            action: &simulation.action_name,
+            key: simulation.key_id.as_deref(),
+            resource: simulation.resource_arn.as_deref(),
+            context: simulation.context.clone().into_iter().collect(),
+        }
     }
 
     pub fn link(&self) -> Link {
@@ -47,7 +48,7 @@ impl<'a> Question<'a> {
     }
 
     /// `default` is an ARN of the account to use if the question has none.
-    pub async fn ask(&self, reader: &Reader<'_>, default: &str) -> Result<Value, Problem> {
+    pub async fn ask(&self, reader: &Reader<'_>, default: &str) -> Result<Simulated, Problem> {
         if self.context.len() > CONTEXT_MAX {
             return Err(Problem::invalid(format!(
                 "A simulation takes at most {CONTEXT_MAX} context values, not {}.",
@@ -57,12 +58,12 @@ impl<'a> Question<'a> {
         if self.key.is_some() && self.resource.is_some() {
             return Err(Problem::invalid("Name either a key or another resource, not both."));
         }
-        let request = Request::new("SimulateRequest")
-            .with("Principal", self.principal)
-            .with("ActionName", self.action)
-            .optional("KeyId", self.key)
-            .optional("ResourceArn", self.resource)
-            .pairs("Context", &self.context);
+        let request = Request::new(calls::SimulateRequest)
+            .with(p::Principal, self.principal)
+            .with(p::ActionName, self.action)
+            .optional(p::KeyId, self.key)
+            .optional(p::ResourceArn, self.resource)
+            .pairs(p::Context, &self.context);
         reader.call(self.anchor(default), request).await
     }
 

@@ -2,11 +2,12 @@
 
 use std::cmp::Reverse;
 
+use keyward_api::responses::{AccessRow, AllowedAction, MadeCalls};
+use keyward_model::ground::{Ground, Label, Part, PolicyName, UNKNOWN_VALUE};
 use maud::{Markup, html};
-use serde_json::Value;
 
-use crate::html::{Link, Tone, badge, items, number, plural, principal, table};
-use crate::html::{text, times, verbatim};
+use crate::html::{Link, Tone, badge, number, plural, principal, table};
+use crate::html::{times, verbatim};
 use crate::pages::cost::usage::Period;
 use crate::pages::key::{Key, Tab};
 use crate::visit::Visit;
@@ -19,63 +20,59 @@ const SHOWN: usize = 3;
 /// A principal of `ListKeyAccess`.
 pub(super) struct Row<'a> {
     arn: &'a str,
-    can: &'a [Value],
-    reasons: &'a [Value],
+    can: &'a [AllowedAction],
+    reasons: &'a [String],
+    /// Empty from an earlier node.
+    grounds: &'a [Ground],
     /// The principals and the tokens that can assume it.
-    assumers: Vec<&'a Value>,
+    assumers: Vec<&'a String>,
     can_change_policy: bool,
     has_more_assumers: bool,
     /// `role` or `account`, if usage does not tell this principal's calls from those of others.
     calls_of: Option<&'a str>,
     /// Denials first, and then by the number of calls.
-    did: Vec<&'a Value>,
+    did: Vec<&'a MadeCalls>,
 }
 
-fn denied(calls: &Value) -> u64 {
-    calls["Denied"].as_u64().unwrap_or(0)
-}
-
-fn allowed(calls: &Value) -> u64 {
-    calls["Calls"].as_u64().unwrap_or(0).saturating_sub(denied(calls))
+fn allowed(calls: &MadeCalls) -> u64 {
+    calls.calls.saturating_sub(calls.denied)
 }
 
 impl<'a> Row<'a> {
-    pub fn of(found: &'a Value) -> Self {
-        let mut did: Vec<_> = items(&found["Did"]).iter().collect();
-        did.sort_by_key(|it| Reverse((denied(it) > 0, it["Group"] == "use", allowed(it))));
-        let (can, reasons) = (items(&found["Can"]), items(&found["Reasons"]));
+    pub fn of(found: &'a AccessRow) -> Self {
+        let mut did: Vec<_> = found.did.iter().collect();
+        did.sort_by_key(|it| Reverse((it.denied > 0, it.group == "use", allowed(it))));
+        let (can, reasons) = (found.can.as_slice(), found.reasons.as_slice());
         Self {
-            arn: text(&found["Arn"]),
+            arn: found.arn.as_str(),
             can,
             reasons,
-            assumers: items(&found["AssumableBy"])
-                .iter()
-                .chain(items(&found["TrustedTokens"]))
-                .collect(),
-            has_more_assumers: found["HasMoreAssumers"] == true,
-            can_change_policy: found["CanChangePolicy"] == true,
-            calls_of: found["CallsOf"].as_str(),
+            grounds: &found.grounds,
+            assumers: found.assumable_by.iter().chain(found.trusted_tokens.as_slice()).collect(),
+            has_more_assumers: found.has_more_assumers,
+            can_change_policy: found.can_change_policy,
+            calls_of: found.calls_of.as_deref(),
             did,
         }
     }
 
     /// Returns the actions of a group, those in use first.
-    fn group(&self, group: &str) -> Vec<&'a Value> {
-        let mut actions: Vec<_> = self.can.iter().filter(|can| can["Group"] == group).collect();
-        actions.sort_by_key(|can| can["Unused"] == true);
+    fn group(&self, group: &str) -> Vec<&'a AllowedAction> {
+        let mut actions: Vec<_> = self.can.iter().filter(|can| can.group == group).collect();
+        actions.sort_by_key(|can| can.unused == Some(true));
         actions
     }
 
     pub fn can_use(&self) -> bool {
-        self.can.iter().any(|can| can["Group"] == "use")
+        self.can.iter().any(|can| can.group == "use")
     }
 
-    fn uses(&self) -> impl Iterator<Item = &&'a Value> {
-        self.did.iter().filter(|calls| calls["Group"] == "use")
+    fn uses(&self) -> impl Iterator<Item = &&'a MadeCalls> {
+        self.did.iter().filter(|calls| calls.group == "use")
     }
 
     pub fn has_used(&self) -> bool {
-        self.calls_of.is_none() && self.uses().any(|calls| calls["Succeeded"] != 0)
+        self.calls_of.is_none() && self.uses().any(|calls| calls.succeeded != 0)
     }
 
     pub fn is_unused(&self) -> bool {
@@ -83,7 +80,7 @@ impl<'a> Row<'a> {
     }
 
     pub fn was_denied(&self) -> bool {
-        self.calls_of.is_none() && self.did.iter().any(|calls| denied(calls) > 0)
+        self.calls_of.is_none() && self.did.iter().any(|calls| calls.denied > 0)
     }
 }
 
@@ -153,18 +150,18 @@ impl Table<'_> {
                         span.label { "Also" }
                         details open[row.assumers.len() <= SHOWN] {
                             summary { "Others can assume this role" }
-                            @for other in &row.assumers { div.mono { (verbatim(text(other))) } }
+                            @for other in &row.assumers { div.mono { (verbatim(other)) } }
                             @if row.has_more_assumers { div { "And more. The access review has all." } }
                         }
                     }
-                    @if let Some((first, rest)) = row.reasons.split_first() {
+                    @if let Some((_, rest)) = row.reasons.split_first() {
                         span.label { "Why" }
                         div.reasons {
-                            div { (self.reason(row, first)) }
+                            div { (self.reason(row, 0)) }
                             @if !rest.is_empty() {
                                 details {
                                     summary { (plural(rest.len() as u64, "more reason")) }
-                                    @for reason in rest { div { (self.reason(row, reason)) } }
+                                    @for at in 1..=rest.len() { div { (self.reason(row, at)) } }
                                 }
                             }
                         }
@@ -174,9 +171,9 @@ impl Table<'_> {
         }
     }
 
-    fn actions(&self, row: &Row<'_>, actions: &[&Value]) -> Markup {
-        let is_use = actions.iter().any(|can| can["Group"] == "use");
-        let used = actions.iter().filter(|can| self.has_did && can["Unused"] != true).count();
+    fn actions(&self, row: &Row<'_>, actions: &[&AllowedAction]) -> Markup {
+        let is_use = actions.iter().any(|can| can.group == "use");
+        let used = actions.iter().filter(|can| self.has_did && can.unused != Some(true)).count();
         let shown = match actions.len() {
             all if all <= SHOWN + 1 => all,
             _ if is_use => SHOWN,
@@ -202,15 +199,15 @@ impl Table<'_> {
     }
 
     /// Shows an action, and links to its simulation.
-    fn chip(&self, row: &Row<'_>, can: &Value) -> Markup {
-        let action = text(&can["Action"]);
-        let (class, state) = match can["Unused"] == true {
+    fn chip(&self, row: &Row<'_>, can: &AllowedAction) -> Markup {
+        let action = can.action.as_str();
+        let (class, state) = match can.unused == Some(true) {
             _ if !self.has_did => ("", "allowed"),
-            true if can["Group"] == "use" => ("unused", "no recorded use"),
+            true if can.group == "use" => ("unused", "no recorded use"),
             true => ("unused minor", "no recorded use"),
             false => ("used", "used"),
         };
-        let is_conditional = can["Conditional"] == true;
+        let is_conditional = can.conditional;
         let conditions = if is_conditional { ", only under conditions" } else { "" };
         let name = action.trim_start_matches("kms:");
         let label = format!("{name}: {state}{conditions}");
@@ -227,41 +224,42 @@ impl Table<'_> {
     }
 
     /// Shortens a reason, and links it to the statement or the grant that it begins with.
-    fn reason(&self, row: &Row<'_>, reason: &Value) -> Markup {
-        let reason = text(reason);
-        // A Sid or a condition can contain these words too.
-        let [source, rest] = Vec::from_iter(reason.split(" allows kms:"))[..] else {
+    fn reason(&self, row: &Row<'_>, at: usize) -> Markup {
+        let reason = &row.reasons[at];
+        let Some(mut ground) = row.grounds.get(at).filter(|it| it.part == Part::Allows).cloned()
+        else {
             return verbatim(reason);
         };
-        let (name, link) = self.source(source);
-        let rest = rest.replace(" (actual value: depends on the request)", "");
-        let rest = rest.replacen(&format!(" for {}", row.arn), "", 1);
-        let rest = rest.trim_end_matches('.');
+        let (name, link) = self.source(&ground.label);
+        ground.detail = ground.detail.replace(&format!(" (actual value: {UNKNOWN_VALUE})"), "");
+        if ground.grantee == row.arn {
+            ground.grantee.clear();
+        }
         html! {
             span title=(reason) {
                 @if let Some(link) = link { a href=(link) { (verbatim(&name)) } }
                 @else { (verbatim(&name)) }
                 // A single reason allows all actions of its row.
-                @if row.reasons.len() > 1 { " allows " (verbatim(rest)) }
-                @else if let Some((_, conditions)) = rest.split_once(" if ") {
-                    ", if " (verbatim(conditions))
+                @if row.reasons.len() > 1 { " allows " (verbatim(ground.scope().trim_start_matches("kms:"))) }
+                @else if !ground.detail.is_empty() {
+                    ", if " (verbatim(&ground.detail))
                 }
             }
         }
     }
 
     fn source(&self, label: &str) -> (String, Option<Link>) {
-        if let Some(id) = label.strip_prefix("grant ") {
-            return (format!("Grant {id:.12}…"), Some(self.key.tab(Tab::Grants)));
-        }
-        let Some(rest) = label.strip_prefix("key policy, statement ") else {
-            return (label.replace(&format!("arn:aws:iam::{}:", self.key.account), ""), None);
-        };
-        let number = rest.split([' ', ',']).next().unwrap_or_default();
-        let name = match rest.split_once(" (Sid ").and_then(|(_, sid)| sid.rsplit_once("), line "))
-        {
-            Some((sid, _)) => format!("Key policy: {sid}"),
-            None => format!("Key policy, statement {number}"),
+        let (name, number) = match Label::parse(label) {
+            Some(Label::Grant(id)) => {
+                return (format!("Grant {id:.12}…"), Some(self.key.tab(Tab::Grants)));
+            }
+            Some(Label::Statement { policy: PolicyName::Key, number, sid: "", .. }) => {
+                (format!("Key policy, statement {number}"), number)
+            }
+            Some(Label::Statement { policy: PolicyName::Key, number, sid, .. }) => {
+                (format!("Key policy: {sid}"), number)
+            }
+            _ => return (label.replace(&format!("arn:aws:iam::{}:", self.key.account), ""), None),
         };
         (name, Some(self.key.tab(Tab::Policy).with("statement", number)))
     }
@@ -286,14 +284,14 @@ impl Table<'_> {
     }
 
     /// Shows the denied and the other calls of an operation, and links to their audit records.
-    fn calls(&self, row: &Row<'_>, calls: &Value) -> Markup {
-        let operation = text(&calls["Operation"]);
+    fn calls(&self, row: &Row<'_>, calls: &MadeCalls) -> Markup {
+        let operation = calls.operation.as_str();
         let records = Link::to("/audit")
             .with("key", &self.key.reference)
             .optional("principal", row.calls_of.is_none().then_some(row.arn))
             .with("operation", operation)
             .with("since", times::rfc3339(self.since));
-        let line = |count: u64, last: &str, outcome: Option<&str>| {
+        let line = |count: u64, last: Option<&str>, outcome: Option<&str>| {
             let link = records.clone().optional("outcome", outcome);
             html! {
                 @if count > 0 {
@@ -303,7 +301,7 @@ impl Table<'_> {
                             @if outcome.is_some() { (number(count)) " denied" }
                             @else { (plural(count, "call")) }
                         }
-                        @if let Some(start) = times::parse(&calls[last]) {
+                        @if let Some(start) = times::parse(last) {
                             (times::hour(start, self.visit.now()))
                         }
                     }
@@ -311,8 +309,8 @@ impl Table<'_> {
             }
         };
         html! {
-            (line(denied(calls), "LastDeniedHour", Some("denied")))
-            (line(allowed(calls), "LastHour", None))
+            (line(calls.denied, calls.last_denied_hour.as_deref(), Some("denied")))
+            (line(allowed(calls), calls.last_hour.as_deref(), None))
         }
     }
 }

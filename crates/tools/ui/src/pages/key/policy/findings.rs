@@ -3,13 +3,16 @@
 use std::ops::RangeInclusive;
 
 use keyward_api::Operation;
+use keyward_api::actions::{calls, parameters as p};
 use keyward_commands::Request;
+use keyward_model::Reason;
+use keyward_model::ground::Spot;
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_policy::{Policy, PolicyKind};
 use maud::{Markup, html};
 
 use crate::actor::{Actor, May};
-use crate::html::{Tone, items, number, prose, text};
+use crate::html::{Tone, number, prose};
 use crate::pages::key::listing::{Mark, statement_lines};
 use crate::problem::Problem;
 
@@ -24,30 +27,32 @@ pub(super) struct Finding {
 }
 
 impl Finding {
-    /// Takes a message that can end with its position, as in `(line 3, column 7)`.
     pub fn error(message: &str) -> Self {
-        let position = message.rsplit_once("(line ").and_then(|(_, rest)| leading_number(rest));
-        Self { lines: position.map(|line| line..=line), rule: None, message: message.to_owned() }
+        Self::error_at(None, message)
+    }
+
+    fn error_at(line: Option<usize>, message: &str) -> Self {
+        Self { lines: line.map(|line| line..=line), rule: None, message: message.to_owned() }
     }
 
     /// Returns the Region's error, if the text is its cause.
     pub fn of_problem(problem: &Problem) -> Option<Self> {
         let is_malformed = problem.code()?.starts_with("MalformedPolicyDocument");
-        is_malformed.then(|| Self::error(problem.message()))
+        let line = problem.subject().filter(|_| problem.reason() == Reason::PolicyLine);
+        is_malformed.then(|| Self::error_at(line.and_then(|it| it.parse().ok()), problem.message()))
     }
 
-    /// Takes a message that begins with a statement's label, or with a position.
-    fn warning(rule: &str, message: &str, statements: &[RangeInclusive<usize>]) -> Self {
-        let place = message.strip_prefix(NAME).and_then(|rest| rest.strip_prefix(", "));
-        let message = place.unwrap_or(message);
-        let number_after = |word| message.strip_prefix(word).and_then(leading_number);
-        let lines = match number_after("statement ") {
+    fn warning(
+        rule: &str,
+        message: String,
+        at: Option<Spot>,
+        statements: &[RangeInclusive<usize>],
+    ) -> Self {
+        let lines = at.as_ref().and_then(|at| match at.statement {
             Some(number) => statements.get(number.wrapping_sub(1)).cloned(),
-            None => number_after("line ").map(|line| line..=line),
-        };
-        let start = lines.as_ref().map(|lines| format!("line {}", lines.start()));
-        let after_place = start.and_then(|start| message.split_once(&start)?.1.split_once(": "));
-        let message = after_place.map_or(message, |(_, rest)| rest).to_owned();
+            None => Some(at.line..=at.line),
+        });
+        let message = at.filter(|_| lines.is_some()).map_or(message, |at| at.problem);
         Self { lines, rule: Some(rule.to_owned()), message }
     }
 
@@ -71,10 +76,6 @@ impl Finding {
     }
 }
 
-fn leading_number(text: &str) -> Option<usize> {
-    text.split(|c: char| !c.is_ascii_digit()).next()?.parse().ok()
-}
-
 /// Finds what the Region would reject, as far as the text alone shows it.
 fn parse(text: &str) -> Result<Policy, Finding> {
     if text.trim().is_empty() {
@@ -89,17 +90,23 @@ fn parse(text: &str) -> Result<Policy, Finding> {
     for (line, content) in (1..).zip(text.lines()) {
         let mut characters = (1..).zip(content.chars());
         if let Some((column, c)) = characters.find(|(_, c)| !matches!(c, '\t' | ' '..='\u{ff}')) {
-            return Err(Finding::error(&format!(
-                "A policy cannot have the character U+{:04X}. Use plain quotes and hyphens, and \
+            return Err(Finding::error_at(
+                Some(line),
+                &format!(
+                    "A policy cannot have the character U+{:04X}. Use plain quotes and hyphens, and \
                  only Latin-1 (line {line}, column {column})",
-                u32::from(c)
-            )));
+                    u32::from(c)
+                ),
+            ));
         }
     }
     let policy = Policy::parse(PolicyKind::Key, NAME, text);
-    let policy = policy.map_err(|error| Finding::error(&error.to_string()))?;
+    let located = |error: keyward_policy::PolicyError| {
+        Finding::error_at(Some(error.position.line as usize), &error.to_string())
+    };
+    let policy = policy.map_err(located)?;
     let forbidden = policy.forbidden(false).next();
-    forbidden.map_or(Ok(policy), |error| Err(Finding::error(&error.to_string())))
+    forbidden.map_or(Ok(policy), |error| Err(located(error)))
 }
 
 #[derive(Default)]
@@ -117,16 +124,17 @@ impl Findings {
             Err(error) => return Self { all: vec![error], unchecked: None },
         };
         let statements = statement_lines(policy);
-        let request =
-            Request::new("LintPolicies").with("PolicyType", "key").with("PolicyDocument", policy);
+        let request = Request::new(calls::LintPolicies)
+            .with(p::PolicyType, "key")
+            .with(p::PolicyDocument, policy);
         let linted = match may_lint {
             May::No(reason) => Err(Problem::not_allowed(reason)),
             May::Yes | May::WithApproval => analyst.call(request).await,
         };
         let problem = match linted {
             Ok(found) => {
-                let all = items(&found["Warnings"]).iter().map(|warning| {
-                    Finding::warning(text(&warning["Rule"]), text(&warning["Message"]), &statements)
+                let all = found.warnings.into_iter().map(|warning| {
+                    Finding::warning(&warning.rule, warning.message, warning.at, &statements)
                 });
                 return Self { all: all.collect(), unchecked: None };
             }
@@ -134,7 +142,8 @@ impl Findings {
         };
         let actions: Vec<_> = Operation::ALL.iter().flat_map(|one| one.actions()).collect();
         let warnings = parsed.lint(&actions).into_iter();
-        let warnings = warnings.map(|one| Finding::warning(one.rule, &one.message, &statements));
+        let warnings =
+            warnings.map(|one| Finding::warning(one.rule, one.message, one.at, &statements));
         let error = Finding::of_problem(&problem);
         let unchecked = error.is_none().then(|| problem.message().to_owned());
         Self { all: error.into_iter().chain(warnings).collect(), unchecked }
@@ -173,10 +182,14 @@ mod tests {
 
     #[test]
     fn a_sid_that_looks_like_a_position_does_not_move_a_warning() {
-        let message = "policy, statement 2 (Sid a, line 9: b), line 4: use Action.";
-        let finding = Finding::warning("rule", message, &[2..=3, 4..=7]);
-        assert_eq!((finding.lines, &*finding.message), (Some(4..=7), "use Action."));
-        let finding = Finding::warning("rule", "policy, line 5, column 3: \"a: b\" is wrong", &[]);
-        assert_eq!((finding.lines, &*finding.message), (Some(5..=5), "\"a: b\" is wrong"));
+        let text = r#"{"Statement": [{"Effect": "Deny", "Principal": "*", "Action": "*", "Resource": "*"},
+            {"Sid": "a), line 9: b", "Effect": "Allow", "Resource": "*",
+             "Principal": {"AWS": "111122223333"}, "NotAction": "s3:*"}]}"#;
+        let found = Policy::parse(PolicyKind::Key, NAME, text).unwrap().lint(&[]).remove(0);
+        let finding = Finding::warning(found.rule, found.message, found.at, &statement_lines(text));
+        assert_eq!(
+            (finding.lines, &*finding.message),
+            (Some(2..=3), "Allow with NotAction also allows future actions. Use Action.")
+        );
     }
 }

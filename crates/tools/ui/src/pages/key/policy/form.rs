@@ -1,5 +1,6 @@
 //! The form of the policy editor: the text, and its review beside it.
 
+use keyward_model::Reason;
 use keyward_model::limits::POLICY_BYTES_MAX;
 use maud::{Markup, html};
 
@@ -27,8 +28,6 @@ pub(super) const BYPASS: &str = "bypass";
 /// The lines of the text area, which grows with its text. `editor.js` reads the limits.
 const LINES_MIN: usize = 16;
 const LINES_MAX: usize = 5000;
-/// In the Region's error if the caller could not replace a policy.
-const LOCK_OUT: &str = "will not allow you to update the key policy";
 
 pub(super) struct Draft<'a> {
     pub text: &'a str,
@@ -183,7 +182,7 @@ impl Form<'_> {
     }
 
     fn save(&self, review: &Review<'_>, impact: Option<&Impact>) -> Markup {
-        let is_refused = review.failure.as_ref().is_some_and(|it| it.message().contains(LOCK_OUT));
+        let is_refused = review.failure.as_ref().is_some_and(|it| it.reason() == Reason::LocksOut);
         // An approval holds for the same call, and so for the same choice.
         let was_bypassed = review.failure.is_some() && !self.visit.field(BYPASS).is_empty();
         let locks_out =

@@ -1,11 +1,12 @@
 //! Who gains and who loses which access through a new policy.
 
+use keyward_api::actions::{calls, parameters as p};
+use keyward_api::responses::{AccessChange, Preview};
 use keyward_commands::Request;
 use maud::{Markup, html};
-use serde_json::Value;
 
 use crate::actor::Actor;
-use crate::html::{Tone, badge, items, notice, plural, principal, text, times};
+use crate::html::{Tone, badge, notice, plural, principal, times};
 use crate::pages::key::{Key, access};
 use crate::problem::Problem;
 use crate::visit::Visit;
@@ -17,31 +18,41 @@ const SEARCH_MS: i64 = 3000;
 /// The most actions of a list that are shown at first.
 const SHOWN: usize = 5;
 
-/// The lists of a change in `PreviewKeyPolicy`, with their names and their tones.
-const LISTS: [(&str, &str, Tone); 5] = [
-    ("Loses", "Loses", Tone::Neutral),
-    ("Gains", "Gains", Tone::Info),
-    ("Narrowed", "More conditions", Tone::Neutral),
-    ("Widened", "Fewer conditions", Tone::Info),
-    ("Changed", "Conditions may differ", Tone::Neutral),
-];
+/// An action, and whether it is gained only with conditions.
+type Chip<'a> = (&'a String, bool);
+
+/// Returns the lists of a change, with their names and their tones. Losses that are in use are left out.
+fn lists(change: &AccessChange) -> [(&'static str, Tone, Vec<Chip<'_>>); 5] {
+    let losses = change.loses.iter().filter(|it| it.last_hour.is_none());
+    let [narrowed, widened, changed] = [&change.narrowed, &change.widened, &change.changed]
+        .map(|all| all.iter().map(|it| (it, false)).collect());
+    [
+        ("Loses", Tone::Neutral, losses.map(|it| (&it.action, false)).collect()),
+        ("Gains", Tone::Info, change.gains.iter().map(|it| (&it.action, it.conditional)).collect()),
+        ("More conditions", Tone::Neutral, narrowed),
+        ("Fewer conditions", Tone::Info, widened),
+        ("Conditions may differ", Tone::Neutral, changed),
+    ]
+}
 
 pub(super) struct Impact {
     /// Those that lose access in use are first.
-    changes: Vec<Value>,
+    changes: Vec<AccessChange>,
     /// The last response, without its changes.
-    rest: Value,
+    rest: Preview,
     /// Whether this continues an earlier review.
     is_later: bool,
 }
 
-fn used_losses(change: &Value) -> impl Iterator<Item = (&str, i64)> {
-    let losses = items(&change["Loses"]).iter();
-    losses.filter_map(|loss| Some((action_of(loss), times::parse(&loss["LastHour"])?)))
+fn used_losses(change: &AccessChange) -> impl Iterator<Item = (&str, i64)> {
+    let losses = change.loses.iter();
+    losses.filter_map(|loss| {
+        Some((action_of(&loss.action), times::parse(loss.last_hour.as_deref())?))
+    })
 }
 
-fn action_of(item: &Value) -> &str {
-    item.as_str().unwrap_or(text(&item["Action"])).trim_start_matches("kms:")
+fn action_of(action: &str) -> &str {
+    action.trim_start_matches("kms:")
 }
 
 impl Impact {
@@ -52,16 +63,17 @@ impl Impact {
         policy: &str,
         after: Option<&str>,
     ) -> Result<Self, Problem> {
-        let request =
-            Request::new("PreviewKeyPolicy").with("KeyId", &key.arn).with("PolicyDocument", policy);
+        let request = Request::new(calls::PreviewKeyPolicy)
+            .with(p::KeyId, &key.arn)
+            .with(p::PolicyDocument, policy);
         let (end, mut changes) = (visit.now() + SEARCH_MS, Vec::new());
         let mut marker = after.map(str::to_owned);
         loop {
-            let page = request.clone().optional("Marker", marker);
+            let page = request.clone().optional(p::Marker, marker);
             let mut rest =
-                analyst.call(page.optional("MaxItems", Some(ROWS - changes.len()))).await?;
-            changes.extend_from_slice(items(&rest["Changes"].take()));
-            marker = rest["Marker"].as_str().map(str::to_owned);
+                analyst.call(page.optional(p::MaxItems, Some(ROWS - changes.len()))).await?;
+            changes.append(&mut rest.changes);
+            marker = rest.marker.clone();
             if marker.is_none() || changes.len() >= ROWS || visit.now() >= end {
                 changes.sort_by_key(|change| used_losses(change).next().is_none());
                 return Ok(Self { changes, rest, is_later: after.is_some() });
@@ -70,15 +82,15 @@ impl Impact {
     }
 
     pub fn locks_out_everybody(&self) -> bool {
-        self.rest["LocksOut"] == true
+        self.rest.locks_out
     }
 
     pub fn locks_out(&self, user: &str) -> bool {
-        let own = self.changes.iter().filter(|change| change["Arn"] == user);
-        let mut losses = own.flat_map(|change| items(&change["Loses"]));
+        let own = self.changes.iter().filter(|change| change.arn == user);
+        let mut losses = own.flat_map(|change| change.loses.as_slice());
         self.locks_out_everybody()
-            || self.rest["LocksOutCaller"] == true
-            || losses.any(|loss| action_of(loss) == "PutKeyPolicy")
+            || self.rest.locks_out_caller == Some(true)
+            || losses.any(|loss| action_of(&loss.action) == "PutKeyPolicy")
     }
 
     pub fn breaks_callers(&self) -> bool {
@@ -87,10 +99,10 @@ impl Impact {
 
     /// `go_on` says how to see the principals after a marker.
     pub fn render(&self, visit: &Visit, key: &Key, go_on: impl Fn(&str) -> Markup) -> Markup {
-        let marker = self.rest["Marker"].as_str();
+        let marker = self.rest.marker.as_deref();
         let is_whole = marker.is_none() && !self.is_later;
         let broken = self.changes.iter().filter(|it| used_losses(it).next().is_some()).count();
-        let has_losses = self.changes.iter().any(|change| !items(&change["Loses"]).is_empty());
+        let has_losses = self.changes.iter().any(|change| !change.loses.is_empty());
         html! {
             @if broken > 0 {
                 (notice(Tone::Bad, html! { strong {
@@ -99,10 +111,10 @@ impl Impact {
                 } }))
             }
             @if has_losses {
-                @if self.rest["UsageHidden"] == true {
+                @if self.rest.usage_hidden {
                     (notice(Tone::Warning, "Whether the lost access is in use is not shown: you lack keyward:GetUsage."))
                 }
-                (access::gaps(&self.rest["NotCovered"]))
+                (access::gaps(&self.rest.not_covered))
             }
             @if self.changes.is_empty() {
                 p.muted {
@@ -113,7 +125,7 @@ impl Impact {
                 ul.changes { @for change in &self.changes { (one(visit, key, change)) } }
             }
             @if let Some(marker) = marker {
-                @let percent = (self.rest["Searched"].as_f64().unwrap_or(0.0) * 100.0).min(99.0);
+                @let percent = (self.rest.searched * 100.0).min(99.0);
                 (notice(Tone::Warning, html! {
                     p { (format!("Only {percent:.0}% of the principals are compared so far.")) }
                     div { (go_on(marker)) }
@@ -125,14 +137,14 @@ impl Impact {
     }
 }
 
-fn one(visit: &Visit, key: &Key, change: &Value) -> Markup {
+fn one(visit: &Visit, key: &Key, change: &AccessChange) -> Markup {
     let used: Vec<_> = used_losses(change).collect();
-    let mut restricted = items(&change["Narrowed"]).iter().chain(items(&change["Changed"]));
-    let may_fail = restricted.any(|action| change["LastHours"][text(action)].is_string());
+    let mut restricted = change.narrowed.iter().chain(change.changed.as_slice());
+    let may_fail = restricted.any(|action| change.last_hours.contains_key(action));
     html! {
         li {
             div.line {
-                (principal(text(&change["Arn"]), Some(&key.account))) " "
+                (principal(&change.arn, Some(&key.account))) " "
                 @if !used.is_empty() { (badge(Tone::Bad, "Calls would fail")) }
                 @else if may_fail { (badge(Tone::Warning, "In use: calls may fail")) }
             }
@@ -143,9 +155,7 @@ fn one(visit: &Visit, key: &Key, change: &Value) -> Markup {
                         span.chip.bad { (action) ", used " (times::hour(*hour, visit.now())) }
                     } }
                 }
-                @for (member, name, tone) in LISTS {
-                    @let all = items(&change[member]).iter();
-                    @let all = Vec::from_iter(all.filter(|item| item["LastHour"].is_null()));
+                @for (name, tone, all) in lists(change) {
                     @if !all.is_empty() { span.label { (name) } (chips(&all, tone)) }
                 }
             }
@@ -153,11 +163,11 @@ fn one(visit: &Visit, key: &Key, change: &Value) -> Markup {
     }
 }
 
-fn chips(actions: &[&Value], tone: Tone) -> Markup {
-    let chip = |item: &Value| {
+fn chips(actions: &[Chip<'_>], tone: Tone) -> Markup {
+    let chip = |&(action, is_conditional): &Chip<'_>| {
         html! {
             span.chip.(tone.class()) {
-                (action_of(item)) @if item["Conditional"] == true { ", with conditions" }
+                (action_of(action)) @if is_conditional { ", with conditions" }
             }
         }
     };

@@ -20,7 +20,17 @@ pub struct ReviewPage {
     pub keys: Vec<ReviewedKey>,
     /// For each role with access, who can assume it.
     pub assumable_by: BTreeMap<String, SetId>,
+    pub marker: Option<String>,
+    pub account: String,
+    pub region: String,
+    pub since: String,
+    pub until: String,
+    pub usage_hidden: bool,
+    pub not_covered: Vec<String>,
+    pub not_included: String,
 }
+
+impl super::Response for ReviewPage {}
 
 /// One key.
 #[derive(Debug, Serialize, Deserialize)]

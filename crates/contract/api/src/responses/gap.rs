@@ -3,8 +3,6 @@
 use keyward_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::Hour;
-
 /// Why a report does not cover something.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum GapKind {
@@ -69,8 +67,17 @@ impl Gap {
 /// Returns a time in RFC 3339, with milliseconds. The order of these texts is the order of the times.
 #[must_use]
 pub fn time_text(time: Timestamp) -> String {
-    let (hour, ms) = (Hour::of(time).to_string(), time.0.max(0) % 3_600_000);
-    format!("{hour:.13}:{:02}:{:02}.{:03}Z", ms / 60_000, ms / 1000 % 60, ms % 1000)
+    // RFC 3339 can express times up to the year 9999.
+    let at = time::OffsetDateTime::UNIX_EPOCH
+        + time::Duration::milliseconds(time.0.clamp(0, 253_402_300_799_999));
+    format!(
+        "{}T{:02}:{:02}:{:02}.{:03}Z",
+        at.date(),
+        at.hour(),
+        at.minute(),
+        at.second(),
+        at.millisecond()
+    )
 }
 
 #[cfg(test)]

@@ -1,0 +1,80 @@
+//! Calls whose request says which RPC or action it is, and whose declaration says how to retry it.
+
+use std::collections::BTreeMap;
+
+use http::uri::PathAndQuery;
+use keyward_api::Rpc;
+use keyward_api::actions::{self, Action, Call};
+use keyward_env::BoxFuture;
+use keyward_proto::{Unary, v1};
+use tonic::Status;
+use tonic::client::Grpc;
+use zeroize::Zeroizing;
+
+use super::{Client, DetailedError, Retry};
+
+/// The RPCs whose changes have an invocation id.
+const WITH_RECEIPTS: [&str; 2] = ["/keyward.v1.KeyService/", "/keyward.v1.AccessService/"];
+
+const fn retry_of(changes: bool) -> Retry {
+    if changes { Retry::IfUnsent } else { Retry::Safe }
+}
+
+impl Client {
+    /// Calls the RPC of a request, such as `v1::EncryptRequest`. A change is retried as with [`Retry::IfUnsent`].
+    pub fn call<R: Unary>(&self, request: R) -> BoxFuture<'_, Result<R::Response, DetailedError>> {
+        self.call_with(retry_of(Rpc::at(R::PATH).is_none_or(|rpc| rpc.changes)), request)
+    }
+
+    /// Like [`Self::call`], for a caller that knows whether this request can be repeated.
+    pub fn call_with<R: Unary>(
+        &self,
+        retry: Retry,
+        request: R,
+    ) -> BoxFuture<'_, Result<R::Response, DetailedError>> {
+        let send = |channel, request| async move {
+            let mut grpc = Grpc::new(channel);
+            grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
+            grpc.unary(
+                request,
+                PathAndQuery::from_static(R::PATH),
+                tonic_prost::ProstCodec::default(),
+            )
+            .await
+        };
+        match WITH_RECEIPTS.iter().any(|service| R::PATH.starts_with(service)) {
+            true => Box::pin(self.invoke(retry, request, send)),
+            false => Box::pin(self.run(retry, request, send)),
+        }
+    }
+
+    /// Like [`Self::call_action`], with the types of the action.
+    pub async fn act<A: Call>(
+        &self,
+        request: actions::Request<A>,
+    ) -> Result<A::Response, DetailedError> {
+        let (action, parameters) = request.into_parts();
+        let json = self.send_action(action, parameters).await?;
+        // The parser's error could quote a secret.
+        serde_json::from_str(&json).map_err(|_| {
+            let message = "cannot read the node's response: use the node's version of keyward";
+            DetailedError::from(Status::internal(message)).with_outcome(retry_of_action(A::NAME))
+        })
+    }
+
+    pub(super) async fn send_action(
+        &self,
+        action: String,
+        parameters: BTreeMap<String, String>,
+    ) -> Result<Zeroizing<String>, DetailedError> {
+        Ok(self
+            .call_with(retry_of_action(&action), v1::CallActionRequest { action, parameters })
+            .await?
+            .json
+            .into())
+    }
+}
+
+fn retry_of_action(name: &str) -> Retry {
+    retry_of(Action::named(name).is_none_or(Action::changes))
+}

@@ -1,0 +1,79 @@
+//! Why a call has failed, more exactly than AWS's error code says.
+
+macro_rules! reasons {
+    ($($(#[$doc:meta])+ $reason:ident,)+) => {
+        /// What programs decide by, instead of the wording of a message. Some reasons have a *subject*.
+        #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+        #[non_exhaustive]
+        pub enum Reason {
+            $($(#[$doc])+ $reason,)+
+        }
+
+        impl Reason {
+            /// Returns its name in `ErrorDetail`.
+            #[must_use]
+            pub const fn name(self) -> &'static str {
+                match self {
+                    $(Self::$reason => stringify!($reason),)+
+                }
+            }
+
+            /// Returns the reason of this name. One of a later version counts as plain.
+            #[must_use]
+            pub fn named(name: &str) -> Self {
+                match name {
+                    $(stringify!($reason) => Self::$reason,)+
+                    _ => Self::Plain,
+                }
+            }
+        }
+    };
+}
+
+reasons! {
+    /// The error comes from an earlier node, or in a stored form, which has only its text.
+    #[default]
+    Unstated,
+    /// The error code says all.
+    Plain,
+    /// Access is denied. The subject is the request id.
+    Denied,
+    /// A second person must approve. The subject is the approval id.
+    ApprovalPending,
+    /// The second person has refused. The subject is the approval id.
+    ApprovalDenied,
+    /// The node does not have the RPC.
+    UnknownMethod,
+    /// The body of the request has stalled.
+    RequestTimeout,
+    /// The policies, tags and claims of a session exceed their space.
+    SessionTooLarge,
+    /// The date of the signature is too far from the node's time.
+    SignatureTime,
+    /// The Region has no such access key or session token.
+    UnknownAccessKey,
+    /// The session was revoked, or what it derives from has ended.
+    SessionEnded,
+    /// The key is pending deletion.
+    PendingDeletion,
+    /// The key lacks its material.
+    PendingImport,
+    /// The key's custom key store is not connected.
+    StoreDisconnected,
+    /// A custom key store cannot serve the call. The subject is its id.
+    StoreTrouble,
+    /// A key in an external key store needs `XksKeyId`.
+    NeedsXksKey,
+    /// A key in an HSM has no `XksKeyId`.
+    TakesNoXksKey,
+    /// A policy is invalid. The subject is the number of the line.
+    PolicyLine,
+    /// The caller could not change the new key policy again.
+    LocksOut,
+    /// The question must name a key.
+    NeedsKey,
+    /// The question must name a token.
+    NeedsToken,
+    /// The node cannot write its audit trail.
+    CannotRecord,
+}
