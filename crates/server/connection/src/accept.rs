@@ -238,7 +238,13 @@ impl Terminator {
         let no_certificate =
             || PeerIdentity::Unrecognized("the client presented no certificate".to_owned());
         let acceptor = match mode {
-            TlsMode::Mutual => self.context.load().acceptor.clone(),
+            TlsMode::Mutual => {
+                // A client can come with the certificate of an authority that was trusted just now.
+                if let Some(node) = self.clock.node() {
+                    self.set_trusted(|| crate::TrustedAuthorities::of(&node.state()));
+                }
+                self.context.load().acceptor.clone()
+            }
             TlsMode::ServerOnly => match &*self.server_certificate.load() {
                 Some(certificate) => certificate.acceptor.clone(),
                 None => self.context.load().server_only_acceptor.clone(),

@@ -203,8 +203,10 @@ impl Terminator {
     }
 
     /// Accepts certificates of these authorities from now on, and no others.
-    pub fn set_trusted(&self, trusted: TrustedAuthorities) {
+    /// They are read under a lock, so that older ones never replace newer ones.
+    pub fn set_trusted(&self, read: impl FnOnce() -> TrustedAuthorities) {
         let files = self.files.lock();
+        let trusted = read();
         if self.context.load().trusted == trusted {
             return;
         }
@@ -233,7 +235,7 @@ impl Terminator {
     /// Fails if another authority issued the certificate, or if it cannot be parsed.
     pub fn check(&self, state: &State) -> Result<(), TlsError> {
         if state.region.is_some() {
-            self.set_trusted(TrustedAuthorities::of(state));
+            self.set_trusted(|| TrustedAuthorities::of(state));
         }
         let wrong = tls_error("the node's certificate");
         let (chain, _) = self.files.lock().chain_and_key()?;

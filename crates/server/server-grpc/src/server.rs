@@ -203,7 +203,7 @@ impl GrpcServer {
 /// Keeps the trusted authorities up to date with the state.
 async fn update_trust(terminator: Terminator, kms: Arc<Kms<RealEnv>>) {
     while !kms.node().is_stopped() {
-        terminator.set_trusted(TrustedAuthorities::of(&kms.node().state()));
+        terminator.set_trusted(|| TrustedAuthorities::of(&kms.node().state()));
         RealEnv.sleep(TRUST_INTERVAL).await;
     }
 }
