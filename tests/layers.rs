@@ -12,6 +12,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-model", 1),
     ("keyward-env", 1),
     ("keyward-tls", 1),
+    ("keyward-report", 1),
     ("keyward-input", 1),
     ("keyward-api", 2),
     ("keyward-authority", 2),

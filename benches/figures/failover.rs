@@ -7,9 +7,10 @@ use std::time::Duration;
 
 use keyward_client::Retry;
 use keyward_env::{AsyncRuntime, Env, RealEnv};
-use keyward_load::plot::{Chart, Line, Scale};
-use keyward_load::{IntervalStats, Measurement, Plan, Workload, html_page, percentile};
+use keyward_load::{IntervalStats, Measurement, Plan, Workload, percentile};
 use keyward_proto::v1;
+use keyward_report::html_page;
+use keyward_report::plot::{Chart, Line, Scale};
 use tokio::sync::RwLock;
 
 use crate::loads::{IN_FLIGHT, closed_loop, count_calls, load_target, measure, open_loop};

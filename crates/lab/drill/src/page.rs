@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 use std::time::Duration;
 
-use keyward_load::html_page;
-use keyward_load::plot::{Chart, Line, Scale, escape_html};
+use keyward_report::html_page;
+use keyward_report::plot::{Chart, Line, Scale, escape_html};
 
 use super::definition::{Drill, LoadDefinition};
 use super::history::{CallRecord, DrillHistory};

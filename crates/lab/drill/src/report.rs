@@ -1,11 +1,10 @@
 //! The report of a drill: an HTML page, signed JSON, JUnit XML, and every call as CSV.
 
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::path::Path;
 use std::time::Duration;
 
-use keyward_load::plot::escape_html;
+use keyward_report::junit;
 use keyward_terminal::{Failure, OldFields};
 use serde::Serialize;
 
@@ -234,29 +233,12 @@ impl DrillReport {
 
     /// Returns the verdicts as JUnit XML.
     fn junit(&self, invariant_class: &str) -> String {
-        let failures = self.verdicts.iter().filter(|verdict| !verdict.held).count();
-        let mut xml = format!(
-            "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuites><testsuite name=\"{}\" tests=\"{}\" failures=\"{failures}\">\n",
-            escape_html(&self.name),
-            self.verdicts.len()
-        );
-        for verdict in &self.verdicts {
-            let name = escape_html(&verdict.name);
-            let class = escape_html(verdict.subject.as_deref().unwrap_or(invariant_class));
-            let text =
-                escape_html(&format!("{}; measured: {}", verdict.promised, verdict.measured));
-            let _ = match verdict.held {
-                true => writeln!(
-                    xml,
-                    "<testcase classname=\"{class}\" name=\"{name}\"><system-out>{text}</system-out></testcase>"
-                ),
-                false => writeln!(
-                    xml,
-                    "<testcase classname=\"{class}\" name=\"{name}\"><failure message=\"{text}\"/></testcase>"
-                ),
-            };
-        }
-        xml.push_str("</testsuite></testsuites>\n");
-        xml
+        let cases = self.verdicts.iter().map(|verdict| junit::Case {
+            class: verdict.subject.as_deref().unwrap_or(invariant_class),
+            name: &verdict.name,
+            outcome: if verdict.held { junit::Outcome::Passed } else { junit::Outcome::Failed },
+            text: format!("{}; measured: {}", verdict.promised, verdict.measured),
+        });
+        junit::suite(&self.name, cases)
     }
 }

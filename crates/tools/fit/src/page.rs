@@ -2,9 +2,9 @@
 
 use std::ops::Range;
 
-use keyward_load::plot::{Chart, Line, Scale, escape_html};
-use keyward_load::{html_page, html_table};
 use keyward_quota::Limit;
+use keyward_report::plot::{Chart, Line, Scale, escape_html};
+use keyward_report::{html_page, html_table};
 
 use crate::limiter::{Limiter, Peak};
 use crate::{FitReport, Verdict};

@@ -30,7 +30,7 @@ mod grpc;
 mod keys;
 mod mix;
 mod page;
-pub mod plot;
+
 mod quota_check;
 mod report;
 mod run;
@@ -48,7 +48,7 @@ pub use call::{Attempts, Call, Context, DESCRIPTION, KeyInfo, Reply};
 pub use connection::{ClientConnection, Protocol};
 pub use keys::{Key, Keys};
 pub use mix::{Mix, Operation, Sizes};
-pub use page::{html_page, table as html_table, text_table as html_text_table};
+
 pub use quota_check::{QuotaCheck, QuotaVerdict, check_quotas};
 pub use report::{
     ClientUsage, ErrorCount, Heading, IntervalReport, Latency, NodeUsage, OperationReport, Report,

@@ -1,39 +1,15 @@
 //! The HTML page of a report. It needs no script and no other file, and follows the reader's light
 //! or dark mode.
 
+use keyward_report::plot::{Chart, Line, Scale, escape_html, format_number};
+use keyward_report::{html_page, html_table};
 use std::fmt::Write;
 
-use crate::plot::{Chart, Line, Scale, escape_html, format_number};
 use crate::quota_check::{QuotaCheck, QuotaVerdict};
 use crate::report::{IntervalReport, Latency, Report};
 
 /// The most quotas in the chart.
 const QUOTAS_IN_CHART_MAX: usize = 6;
-
-const STYLE: &str = "
-:root{color-scheme:light dark;--ink:#1c2430;--soft:#5b6675;--line:#d9dee6;--back:#fff;--card:#f6f8fb;
---c0:#2264d1;--c1:#0a8f5b;--c2:#d97706;--c3:#c62f2f;--c4:#7a3fc2;--c5:#0e7c8b;--bad:#c62f2f;--good:#0a8f5b}
-@media(prefers-color-scheme:dark){:root{--ink:#e7ebf1;--soft:#9aa6b5;--line:#333c48;--back:#12161c;--card:#1a2029;
---c0:#6ea2ff;--c1:#3ecf97;--c2:#f5a742;--c3:#ff7a7a;--c4:#b78cf2;--c5:#4fc3d4;--bad:#ff7a7a;--good:#3ecf97}}
-*{box-sizing:border-box}body{margin:0 auto;max-width:1040px;padding:24px 20px 60px;background:var(--back);color:var(--ink);
-font:15px/1.5 system-ui,-apple-system,'Segoe UI',Roboto,sans-serif}
-h1{font-size:24px;margin:0 0 4px}h2{font-size:17px;margin:34px 0 10px}p{margin:4px 0}.soft{color:var(--soft)}
-.cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(150px,1fr));gap:10px;margin:18px 0}
-.card{background:var(--card);border:1px solid var(--line);border-radius:8px;padding:10px 12px}
-.card b{display:block;font-size:21px;font-weight:600;font-variant-numeric:tabular-nums}.card span{color:var(--soft);font-size:13px}
-.wide{overflow-x:auto}table{border-collapse:collapse;width:100%;font-variant-numeric:tabular-nums;font-size:14px}
-th,td{text-align:right;padding:5px 10px;border-bottom:1px solid var(--line);white-space:nowrap}
-th:first-child,td:first-child,td.text,th.text{text-align:left}td.text,th.text{white-space:normal}td.text{overflow-wrap:break-word}th{color:var(--soft);font-weight:500}
-.warn{border-left:4px solid var(--c2);background:var(--card);padding:8px 12px;margin:8px 0;border-radius:0 8px 8px 0}
-.bad{color:var(--bad)}.good{color:var(--good)}
-svg{width:100%;height:auto;display:block}.grid{stroke:var(--line);stroke-width:1}.tick,.name{fill:var(--soft);font-size:12px}
-.mark{stroke:var(--c3);stroke-width:1.5;stroke-dasharray:2 3}.line{fill:none;stroke-width:2;stroke-linejoin:round}.dashed{stroke-dasharray:6 5}
-.line.c0{stroke:var(--c0)}.line.c1{stroke:var(--c1)}.line.c2{stroke:var(--c2)}.line.c3{stroke:var(--c3)}.line.c4{stroke:var(--c4)}.line.c5{stroke:var(--c5)}
-.legend{display:flex;flex-wrap:wrap;gap:4px 16px;font-size:13px;color:var(--soft);margin:2px 0 4px}
-.key i{display:inline-block;width:18px;border-top:3px solid;vertical-align:middle;margin-right:6px}.key i.dashed{border-top-style:dashed}
-i.c0{border-color:var(--c0)}i.c1{border-color:var(--c1)}i.c2{border-color:var(--c2)}i.c3{border-color:var(--c3)}i.c4{border-color:var(--c4)}i.c5{border-color:var(--c5)}
-code{background:var(--card);border:1px solid var(--line);border-radius:6px;padding:8px 10px;display:block;overflow-x:auto;font-size:13px}
-";
 
 /// Returns the page of a report.
 pub fn page(report: &Report) -> String {
@@ -59,15 +35,6 @@ pub fn page(report: &Report) -> String {
     usage(&mut html, report);
     parameters(&mut html, report);
     html_page(&report.title, &html)
-}
-
-/// Returns an HTML page with this title and body, in the style of reports.
-#[must_use]
-pub fn html_page(title: &str, body: &str) -> String {
-    let title = escape_html(title);
-    format!(
-        "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width,initial-scale=1\"><title>{title}</title><style>{STYLE}</style></head><body><h1>{title}</h1>{body}</body></html>\n"
-    )
 }
 
 fn card(html: &mut String, value: &str, name: &str) {
@@ -103,45 +70,6 @@ fn cards(html: &mut String, report: &Report) {
     html.push_str("</div>");
 }
 
-/// Returns the class of a cell: texts are aligned left, numbers right.
-fn class(cell: &str) -> &'static str {
-    let is_number = cell.is_empty()
-        || cell.starts_with(|first: char| first.is_ascii_digit() || "+-".contains(first));
-    if is_number { "" } else { " class=\"text\"" }
-}
-
-/// Adds a table whose numbers are aligned right.
-pub fn table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
-    aligned_table(html, columns, rows, class);
-}
-
-/// Adds a table whose cells are all aligned left.
-pub fn text_table(html: &mut String, columns: &[&str], rows: &[Vec<String>]) {
-    aligned_table(html, columns, rows, |_| " class=\"text\"");
-}
-
-fn aligned_table(
-    html: &mut String,
-    columns: &[&str],
-    rows: &[Vec<String>],
-    class: fn(&str) -> &'static str,
-) {
-    html.push_str("<div class=\"wide\"><table><tr>");
-    for (at, column) in columns.iter().enumerate() {
-        let below = rows.first().and_then(|row| row.get(at)).map_or("", String::as_str);
-        let _ = write!(html, "<th{}>{}</th>", class(below), escape_html(column));
-    }
-    html.push_str("</tr>");
-    for row in rows {
-        html.push_str("<tr>");
-        for cell in row {
-            let _ = write!(html, "<td{}>{}</td>", class(cell), escape_html(cell));
-        }
-        html.push_str("</tr>");
-    }
-    html.push_str("</table></div>");
-}
-
 fn figures(latency: Option<&Latency>) -> Vec<String> {
     match latency {
         Some(l) => [l.p50_ms, l.p90_ms, l.p99_ms, l.p999_ms, l.max_ms].map(format_number).into(),
@@ -167,7 +95,7 @@ fn search(html: &mut String, report: &Report) {
             ]
         })
         .collect();
-    table(html, &["Rate", "Goodput", "Latency, ms", "Failures in 1000", ""], &rows);
+    html_table(html, &["Rate", "Goodput", "Latency, ms", "Failures in 1000", ""], &rows);
 }
 
 fn over_time(html: &mut String, report: &Report) {
@@ -251,7 +179,7 @@ fn operations(html: &mut String, report: &Report) {
         "p99.9",
         "max",
     ];
-    table(html, &columns, &rows);
+    html_table(html, &columns, &rows);
     let throttled: Vec<_> = report
         .operations
         .iter()
@@ -262,7 +190,7 @@ fn operations(html: &mut String, report: &Report) {
         .collect();
     if !throttled.is_empty() {
         html.push_str("<p class=\"soft\">Latency of throttled calls:</p>");
-        table(html, &["Operation", "p50 ms", "p90", "p99", "p99.9", "max"], &throttled);
+        html_table(html, &["Operation", "p50 ms", "p90", "p99", "p99.9", "max"], &throttled);
     }
 }
 
@@ -276,7 +204,7 @@ fn errors(html: &mut String, report: &Report) {
         .iter()
         .map(|one| vec![one.outcome.to_owned(), one.reason.clone(), one.calls.to_string()])
         .collect();
-    table(html, &["Outcome", "Reason", "Calls"], &rows);
+    html_table(html, &["Outcome", "Reason", "Calls"], &rows);
 }
 
 /// Formats a limit, such as `200/s`.
@@ -394,7 +322,7 @@ fn usage(html: &mut String, report: &Report) {
         })
         .collect();
     let _ = write!(html, "<p>Region {}, {} keys.</p>", escape_html(&server.region), server.keys);
-    table(html, &["Node", "CPU, s", "Processors", "Memory, MB", "Growth, MB"], &rows);
+    html_table(html, &["Node", "CPU, s", "Processors", "Memory, MB", "Growth, MB"], &rows);
     if report.intervals.iter().any(|second| second.server_cores.is_some()) {
         let points = report.intervals.iter();
         let points = points.map(|s| (s.second, s.server_cores.unwrap_or(f64::NAN)));

@@ -2,6 +2,7 @@
 
 use bytes::Bytes;
 use http::Response;
+use std::sync::LazyLock;
 
 use crate::reply;
 
@@ -14,12 +15,13 @@ const STYLES: &str = concat!(
     include_str!("../assets/keys.css"),
     include_str!("../assets/policy.css"),
     include_str!("../assets/audit.css"),
-    include_str!("../assets/explanation.css"),
+    include_str!("../assets/explanation.css")
 );
+static ALL_STYLES: LazyLock<String> = LazyLock::new(|| [keyward_report::PALETTE, STYLES].concat());
 
 pub(crate) fn find(path: &str) -> Option<Response<Bytes>> {
     let (kind, text) = match path {
-        "/assets/console.css" => ("text/css; charset=utf-8", STYLES),
+        "/assets/console.css" => ("text/css; charset=utf-8", ALL_STYLES.as_str()),
         "/assets/console.js" => {
             let script =
                 concat!(include_str!("../assets/console.js"), include_str!("../assets/editor.js"),);

@@ -4,8 +4,9 @@ use std::fmt::Write;
 use std::fs::{self, File};
 use std::path::Path;
 
-use keyward_load::plot::escape_html;
-use keyward_load::{html_page, html_text_table};
+use keyward_report::junit::{Case, Outcome, suite};
+use keyward_report::plot::{self, Bar, escape_html};
+use keyward_report::{html_page, html_text_table};
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, objects, outln, print_json, print_list};
 use serde_json::json;
@@ -70,24 +71,16 @@ pub fn publish(format: Format, args: &AppArgs, results: &Results) -> Result<(), 
 }
 
 fn junit(results: &Results) -> String {
-    let (tests, failures, skipped) =
-        (results.checks.len(), results.count(Grade::Weakness), results.count(Grade::NotObserved));
-    let mut xml = format!(
-        "<?xml version='1.0' encoding='UTF-8'?>\n<testsuites><testsuite name='drill app' tests='{tests}' failures='{failures}' skipped='{skipped}'>\n"
-    );
-    for (name, judgment) in &results.checks {
-        let text = escape_html(
-            format!("{}. {}", judgment.seen, judgment.advice.unwrap_or_default()).trim(),
-        );
-        let result = match judgment.grade {
-            Grade::Passed => format!("<system-out>{text}</system-out>"),
-            Grade::Weakness => format!("<failure message=\"{text}\"/>"),
-            Grade::NotObserved => format!("<skipped message=\"not observed: {text}\"/>"),
+    let cases = results.checks.iter().map(|(name, it)| {
+        let (outcome, start) = match it.grade {
+            Grade::Passed => (Outcome::Passed, ""),
+            Grade::Weakness => (Outcome::Failed, ""),
+            Grade::NotObserved => (Outcome::Skipped, "not observed: "),
         };
-        let _ =
-            writeln!(xml, "<testcase classname='application' name='{name}'>{result}</testcase>");
-    }
-    xml + "</testsuite></testsuites>\n"
+        let text = format!("{start}{}. {}", it.seen, it.advice.unwrap_or_default());
+        Case { class: "application", name, outcome, text: text.trim().to_owned() }
+    });
+    suite("drill app", cases)
 }
 
 fn page(args: &AppArgs, results: &Results) -> String {
@@ -120,57 +113,21 @@ fn page(args: &AppArgs, results: &Results) -> String {
 
 fn timeline(html: &mut String, trial: &Trial, (first, second): &(String, String)) {
     let start = trial.operations().next().map_or(0, |it| it.began_ms);
-    let length = (trial.operations().last().map_or(0, |it| it.ended_ms) - start).max(1);
-    let x = |ms: i64| 110.0 + 820.0 * (ms - start).clamp(0, length) as f64 / length as f64;
-    let _ = write!(
-        html,
-        "<h2>{0}</h2><svg viewBox='0 0 960 112' role='img' aria-label='{0}'>",
-        trial.title
-    );
-    let (left, right) = (x(trial.began_ms), x(trial.ended_ms));
-    let _ = write!(
-        html,
-        "<rect x='{left:.1}' width='{:.1}' height='90' fill='var(--c2)' opacity='.15'/>",
-        right - left
-    );
-    for (y, name) in [(15, "operations"), (45, first), (75, second)] {
-        let _ = write!(
-            html,
-            "<path class='grid' d='M110 {y}H930'/><text class='name' y='{}'>{name}</text>",
-            y + 4
-        );
-    }
-    for ms in (0..=4).map(|quarter| length * quarter / 4) {
-        let _ = write!(
-            html,
-            "<text class='tick' text-anchor='middle' x='{:.1}' y='106'>{}</text>",
-            x(start + ms),
-            format_args!("{:.1} s", ms as f64 / 1000.0)
-        );
-    }
-    let mut bar = |y: i32, began: i64, ended: i64, succeeded: bool, name: &str| {
-        let (y, colour) = if succeeded { (y - 11, "good") } else { (y + 1, "bad") };
-        let (left, width) = (x(began), (x(ended) - x(began)).max(1.5));
-        let _ = write!(
-            html,
-            "<rect x='{left:.1}' y='{y}' width='{width:.1}' height='10' fill='var(--{colour})'><title>{name}, {} ms</title></rect>",
-            ended - began
-        );
-    };
-    for operation in trial.operations() {
-        bar(15, operation.began_ms, operation.ended_ms, operation.succeeded(), "operation");
-    }
-    let calls = trial
-        .operations()
-        .flat_map(|it| it.calls.iter().map(|call| (call, call.ended_ms.unwrap_or(it.ended_ms))));
-    for (call, ended) in calls.take(CALLS_MAX) {
-        bar(
-            if call.region == *first { 45 } else { 75 },
-            call.began_ms,
-            ended,
-            call.succeeded,
-            &call.operation,
-        );
-    }
-    html.push_str("</svg>");
+    let end = trial.operations().last().map_or(0, |it| it.ended_ms);
+    let operations = trial.operations().map(|it| Bar {
+        lane: 0,
+        name: "operation",
+        during: it.began_ms..it.ended_ms,
+        succeeded: it.succeeded(),
+    });
+    let calls = trial.operations().flat_map(|it| {
+        it.calls.iter().map(|call| Bar {
+            lane: if call.region == *first { 1 } else { 2 },
+            name: &call.operation,
+            during: call.began_ms..call.ended_ms.unwrap_or(it.ended_ms),
+            succeeded: call.succeeded,
+        })
+    });
+    let (fault, bars) = (trial.began_ms..trial.ended_ms, operations.chain(calls.take(CALLS_MAX)));
+    *html += &plot::timeline(&trial.title, &["operations", first, second], start..end, fault, bars);
 }

@@ -1,10 +1,10 @@
 //! The figures of two runs, and how they differ.
 
+use keyward_report::plot::format_number;
 use serde::Serialize;
 
 use super::estimate::{Estimate, differ, margin, mean, ratio_interval};
 use super::saved::{Amount, SavedLatency, SavedRun};
-use crate::plot::format_number;
 
 type Percentile = (&'static str, fn(SavedLatency) -> Amount);
 

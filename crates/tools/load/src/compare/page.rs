@@ -1,22 +1,22 @@
 //! The HTML page of a comparison.
 
+use keyward_report::plot::{Chart, Line, Scale, escape_html};
+use keyward_report::{html_page, html_table, html_text_table};
 use std::fmt::Write;
 
 use super::saved::{SavedRun, SavedSecond};
 use super::{Comparison, Figure, LABELS};
-use crate::page::{html_page, table, text_table};
-use crate::plot::{Chart, Line, Scale, escape_html};
 
 pub(super) fn page(comparison: &Comparison) -> String {
     let mut html = String::new();
-    text_table(&mut html, &Comparison::RUN_COLUMNS, &comparison.run_rows());
+    html_text_table(&mut html, &Comparison::RUN_COLUMNS, &comparison.run_rows());
     for warning in &comparison.warnings {
         let _ = write!(html, "<div class=\"warn\">{}</div>", escape_html(warning));
     }
     settings(&mut html, "Settings that differ", &comparison.setting_rows(true));
     html.push_str("<h2>Figures</h2>");
     let rows: Vec<_> = comparison.figures.iter().map(Figure::cells).collect();
-    table(&mut html, &Figure::COLUMNS, &rows);
+    html_table(&mut html, &Figure::COLUMNS, &rows);
     let _ = write!(html, "<p class=\"soft\">Note: {}.</p>", comparison.method);
     charts(&mut html, &comparison.runs);
     settings(&mut html, "Other settings", &comparison.setting_rows(false));
@@ -30,7 +30,7 @@ pub(super) fn page(comparison: &Comparison) -> String {
 fn settings(html: &mut String, heading: &str, rows: &[Vec<String>]) {
     if !rows.is_empty() {
         let _ = write!(html, "<h2>{heading}</h2>");
-        text_table(html, &["Setting", "A", "B"], rows);
+        html_text_table(html, &["Setting", "A", "B"], rows);
     }
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use keyward_api::responses::{ReviewedKey, SetId};
 use keyward_terminal::csv_field;
 use keyward_terminal::output::escape_control;
-use maud::{DOCTYPE, PreEscaped, html};
+use maud::html;
 
 use super::Review;
 
@@ -28,11 +28,6 @@ const COLUMNS: [&str; 15] = [
     "LastHour",
     "Note",
 ];
-const STYLE: &str = ":root{color-scheme:light dark}body{font:15px/1.5 system-ui;margin:2em auto;\
-    max-width:80em;padding:0 1em;overflow-wrap:anywhere}table{border-collapse:collapse;width:100%;\
-    table-layout:fixed;margin:1em 0}th,td{text-align:left;vertical-align:top;padding:.3em .6em;\
-    border-top:1px solid #8886}th:first-child{width:34%}section{content-visibility:auto;\
-    contain-intrinsic-size:auto 20em}h3{margin-bottom:0}.warning{border-left:4px solid #c60;padding-left:1em}";
 
 fn rotation(key: &ReviewedKey) -> String {
     let period = key
@@ -152,16 +147,9 @@ impl Review {
             }
         };
         let page = html! {
-            (DOCTYPE)
-            html lang="en" {
-                meta charset="utf-8";
-                meta name="viewport" content="width=device-width";
-                meta http-equiv="Content-Security-Policy" content="default-src 'none'; style-src 'unsafe-inline'";
-                title { (title) }
-                style { (PreEscaped(STYLE)) }
-                h1 { (title) }
-                @if !self.verifies() { p.warning { strong { "The audit trail does not verify on every node." } } }
-                @for gap in &self.not_covered { p.warning { "Not covered: " (gap) } }
+            div.listing {
+                @if !self.verifies() { p.warn { strong { "The audit trail does not verify on every node." } } }
+                @for gap in &self.not_covered { p.warn { "Not covered: " (gap) } }
                 table { @for (name, value) in self.summary() { tr { th { (name) } td { (value) } } } }
                 p {
                     "Permissions are those of today, and a ? marks one that depends on conditions. "
@@ -217,6 +205,6 @@ impl Review {
                 }
             }
         };
-        page.into_string()
+        keyward_report::html_page(&title, &page.into_string())
     }
 }

@@ -1,6 +1,10 @@
 //! Line charts as inline SVG, for HTML pages without scripts or other files.
 
+mod timeline;
+
 use std::fmt::Write;
+
+pub use timeline::{Bar, timeline};
 
 const WIDTH: f64 = 960.0;
 const HEIGHT: f64 = 280.0;
