@@ -12,14 +12,14 @@ use serde_json::{Value as Json, json};
 
 use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one};
 
-type Service = Arc<Kms<RealEnv>>;
+pub type Service = Arc<Kms<RealEnv>>;
 
 fn principal(kms: &Service, arn: &str) -> Arc<Caller> {
     let facts = kms.node().state().region.clone().unwrap();
     caller(arn, Issuer::Outside(fingerprint(&facts.ca_certificate)))
 }
 
-async fn call(
+pub async fn call(
     kms: &Service,
     arn: &str,
     operation: Operation,
@@ -45,7 +45,7 @@ pub async fn act(
 }
 
 /// Creates a key with an alias and a grant. Returns the members of a valid request of any operation.
-async fn members_for_new_key(kms: &Service, policy: Json) -> Json {
+pub async fn members_for_new_key(kms: &Service, policy: Json) -> Json {
     let key = &call(kms, USER, Operation::CreateKey, &json!({"Policy": policy})).await.unwrap()["KeyMetadata"];
     let (arn, alias) = (&key["Arn"], format!("alias/{}", key["KeyId"].as_str().unwrap()));
     let mut body = json!({

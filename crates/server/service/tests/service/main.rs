@@ -9,6 +9,7 @@ mod authorization;
 mod common;
 mod fake_token;
 mod key_stores;
+mod largest_inputs;
 mod linked_regions;
 mod load_shedding;
 mod policies;
