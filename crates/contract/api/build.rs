@@ -367,7 +367,7 @@ impl Generator {
             since = concat_arms(&|o| o.since().to_string()),
             all_names = concat(&|o| format!("Self::{},", o.name)),
             rpcs = concat_arms(&|o| format!("&RPCS[{}]", self.rpc_index("KeyService", &o.name))),
-            quotas = concat_arms(&|o| format!("QuotaPool::{}", enum_values(&o.rpc, "quota")[0])),
+            quotas = concat_arms(&|o| format!("QuotaPool::{}", enum_values(&o.rpc, "quota")[0].replace("Separate", "Own"))),
             states = concat_arms(&|o| {
                 let states = enum_values(&o.rpc, "states");
                 let states: String = states.iter().map(|s| format!("KeyState::{s},")).collect();
@@ -482,6 +482,14 @@ impl Generator {
                     let of = field.to_upper_camel_case();
                     Ok(values.iter().map(|value| format!("{of}::{value},")).collect::<String>())
                 };
+                let is_of_nodes =
+                    matches!(&*enum_values(&rpc, "access")[0], "Node" | "LinkedRegion");
+                if flag("changes") == flag("read_only") && !is_of_nodes {
+                    Err(format!("{} must declare `changes` or `read_only`", method.name()))?;
+                }
+                if service.name() == "KeyService" && enum_values(&rpc, "quota")[0] == "Own" {
+                    Err(format!("{} must declare `quota`", method.name()))?;
+                }
                 writeln!(
                     rpcs,
                     "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {}, approval: &[{}], rehearsal: {} reach: {} }},",

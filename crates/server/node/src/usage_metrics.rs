@@ -82,7 +82,7 @@ fn set_gauges((by, report): (String, Report)) {
     metrics::gauge!("keyward_usage_truncated", "by" => by.clone())
         .set(u8::from(report.is_truncated));
     metrics::gauge!("keyward_usage_free_tier_dollars").set(report.free_tier);
-    for Row { name, figures } in report.rows {
+    for Row { name, figures, .. } in report.rows {
         let labels = [("by", by.clone()), ("name", name)];
         for (metric, value) in [
             ("keyward_usage_calls", figures.calls as f64),

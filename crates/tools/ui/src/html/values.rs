@@ -5,11 +5,6 @@ use serde_json::Value;
 
 use super::Link;
 
-/// Returns the items of a JSON array, and none for any other value.
-pub(crate) fn items(array: &Value) -> &[Value] {
-    array.as_array().map_or(&[], Vec::as_slice)
-}
-
 /// Returns a JSON string, and an empty text for any other value.
 pub(crate) fn text(string: &Value) -> &str {
     string.as_str().unwrap_or_default()
