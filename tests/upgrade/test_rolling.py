@@ -29,7 +29,7 @@ RELEASES = {
     "5ec03ad": 15,
     "458b1db": 15,
 }
-OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 16
+OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 17
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))
 SCHEMA_ERROR = re.compile(f"the record has schema ({LATER_SCHEMAS}), and this build knows schemas 1 to {OLD_VERSION}")

@@ -34,7 +34,7 @@ VERSIONS = {
     "5ec03ad": 15,
     "458b1db": 15,
 }
-NEWEST_VERSION = 16
+NEWEST_VERSION = 17
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -104,8 +104,8 @@ def assert_waits_for_finalizing(old, commit):
         assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], is_pending)
     if not is_pending:
         return
-    if VERSIONS[commit] in (13, 15):
-        # Versions 14 and 16 have no command of their own, so each has its own test below.
+    if VERSIONS[commit] in (13, 15, 16):
+        # Versions 14, 16 and 17 have no command of their own. Their tests are below, and in the service's crate.
         return
     # Each of these needs the next version.
     command = {

@@ -40,8 +40,10 @@ impl RegionVersion {
     pub const AUDITORS: Self = Self(15);
     /// Added approvals that end with the policy of their user, group or role.
     pub const IAM_REVIEWS: Self = Self(16);
+    /// Added approvals that cover the secrets of their request.
+    pub const APPROVED_SECRETS: Self = Self(17);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::IAM_REVIEWS;
+    pub const NEWEST: Self = Self::APPROVED_SECRETS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

@@ -10,6 +10,7 @@ use crate::provider::{CryptoProvider, scrub_stack};
 pub const DOMAIN_KEY_BYTES: usize = 32;
 
 const DOMAIN_ID_LABEL: &[u8] = b"keyward domain key id v1";
+const REQUEST_LABEL: &[u8] = b"keyward approved request v1";
 const DOMAIN_WRAP_LABEL: &[u8] = b"keyward domain key v1";
 
 /// Returns the id of a domain key, which SP 800-108 derives from the key itself. So a key cannot be
@@ -20,6 +21,18 @@ pub(crate) fn domain_key_id(crypto: &dyn CryptoProvider, secret: &Secret) -> Dom
     counter_hmac_sha256(crypto, secret.expose(), DOMAIN_ID_LABEL, &[], &mut id);
     scrub_stack();
     DomainKeyId::new(id)
+}
+
+/// Like [`domain_key_id`], with another label, and the request as the context.
+pub(crate) fn request_mac(
+    crypto: &dyn CryptoProvider,
+    secret: &Secret,
+    request: &[u8],
+) -> [u8; 32] {
+    let mut mac = [0; 32];
+    counter_hmac_sha256(crypto, secret.expose(), REQUEST_LABEL, request, &mut mac);
+    scrub_stack();
+    mac
 }
 
 /// Returns the AAD under which a root wraps a domain key.

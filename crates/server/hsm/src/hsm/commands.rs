@@ -296,6 +296,13 @@ impl Hsm {
         self.seal_labeled(domain, &purpose.label(), secret)
     }
 
+    /// Returns a MAC of a request with secrets. Unlike a hash, it does not let its reader test guesses.
+    pub fn request_mac(&self, domain: DomainKeyId, request: &[u8]) -> Result<[u8; 32], HsmError> {
+        let key = self.domain_key(domain)?;
+        let mac = crate::domain::request_mac(&*self.crypto, &key, request);
+        self.check_still_intact(domain, &key).map(|()| mac)
+    }
+
     /// Generates a key pair of the Region. Returns the public key, an uncompressed P-256 point, and the
     /// sealed private key.
     pub fn generate_region_key(

@@ -26,7 +26,7 @@ use crate::access::authorize::principals;
 use crate::access::call::Caller;
 use crate::access::holders::{holders_of, holders_of_family};
 use crate::digest::sha256;
-use crate::errors::internal_error;
+use crate::errors::{hsm_error, internal_error};
 use crate::host::invocation;
 use crate::resolve::account_in;
 
@@ -48,6 +48,8 @@ pub(crate) struct GuardedCall {
     parameters: Parameters,
     /// The hash of the whole request. Before Region version 5, the parameters stand for it.
     digest: Option<[u8; 32]>,
+    /// The hash of the secrets that `digest` leaves out.
+    secrets: Option<[u8; 32]>,
 }
 
 /// The account whose auditors see the events of a request, and the key that these name.
@@ -193,7 +195,9 @@ impl GuardedCall {
             parameters.push((member.name.to_owned(), text));
         });
         let digest = has_digests(state).then(|| request_digest::of_operation(request, key));
-        Some(Self { operation: name, parameters, digest })
+        let secrets = request_digest::of_secrets(request)
+            .filter(|_| state.version() >= RegionVersion::APPROVED_SECRETS);
+        Some(Self { operation: name, parameters, digest, secrets })
     }
 
     pub(crate) fn of_action(ctx: &ActionContext<'_>) -> Result<Option<Self>, KmsError> {
@@ -228,7 +232,7 @@ impl GuardedCall {
         let parameters = ctx.request.public_parameters();
         let digest = has_digests(ctx.state)
             .then(|| request_digest::of_guarded_action(ctx.request, &parameters));
-        Ok(Some(Self { operation: action.name(), parameters, digest }))
+        Ok(Some(Self { operation: action.name(), parameters, digest, secrets: None }))
     }
 
     /// Approvers see the `parameters` and the `fields`, and the repeated call must have the same
@@ -256,13 +260,13 @@ impl GuardedCall {
             let digest = Some(request_digest::of_fields(rpc.name, &fields));
             parameters.retain(|(name, _)| field(&fields, name).is_none());
             parameters.extend(fields);
-            return Some(Self { operation: rpc.name, parameters, digest });
+            return Some(Self { operation: rpc.name, parameters, digest, secrets: None });
         }
         // Clients of these versions generate a new key pair for each attempt to get a certificate.
         if !matches!(rpc.name, "CreatePrincipal" | "IssueCertificate") {
             parameters.push(("requestSha256".to_owned(), hex::encode(sha256)));
         }
-        Some(Self { operation: rpc.name, parameters, digest: None })
+        Some(Self { operation: rpc.name, parameters, digest: None, secrets: None })
     }
 }
 
@@ -274,7 +278,7 @@ impl<E: Env> Identities<E> {
         state: &State,
         identity: &Identity<'_>,
         caller: &Caller,
-        GuardedCall { operation, parameters, digest }: GuardedCall,
+        GuardedCall { operation, parameters, mut digest, secrets }: GuardedCall,
         deadline: Duration,
     ) -> Result<bool, KmsError> {
         let Some(rule) = state.approval_rule() else { return Ok(false) };
@@ -306,6 +310,11 @@ impl<E: Env> Identities<E> {
             return Err(KmsError::limit_exceeded(format!(
                 "a call that needs approval can have at most {PARAMETERS_BYTES_MAX} bytes"
             )));
+        }
+        if let Some((digest, secrets)) = digest.as_mut().zip(secrets) {
+            let domain_key = self.host.active_domain_key(state).await?;
+            let mac = self.host.hsm.request_mac(domain_key, [*digest, secrets].as_flattened());
+            *digest = mac.map_err(|error| hsm_error(&error))?;
         }
         // Earlier command lines generate a new key for each attempt.
         let same_key = field(&parameters, PUBLIC_KEY_FIELD)

@@ -86,6 +86,21 @@ pub(crate) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] 
     sha256(&all.into_bytes())
 }
 
+/// Hashes the secrets that [`of_operation`] leaves out, if there are any. Only a MAC of this may be stored.
+pub(super) fn of_secrets(request: &Request) -> Option<[u8; 32]> {
+    let mut secrets = BTreeMap::new();
+    request.visit(&mut |member, value| {
+        let secret = match value {
+            Member::Text(text) if member.secret => text,
+            Member::Credential(credential) => &credential.raw_secret_access_key,
+            _ => return,
+        };
+        secrets.insert(member.name, sha256(secret.as_bytes()));
+    });
+    let all = Frozen::default().each(&secrets, |all, (name, hash)| all.text(name).array(hash));
+    (!secrets.is_empty()).then(|| sha256(&zeroize::Zeroizing::new(all.into_bytes())))
+}
+
 #[cfg(test)]
 mod tests {
     use keyward_api::messages::{

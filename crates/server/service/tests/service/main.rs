@@ -4,6 +4,7 @@
 
 mod access_keys;
 mod allocations;
+mod approved_secrets;
 mod audit_heads;
 mod authorization;
 mod common;
