@@ -7,7 +7,7 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/": "458b1db",
+    "upgrade/": "681116f",
 }
 
 # Rust tests, as filters of cargo-nextest. `test_tiers.py` checks that each test matches exactly one.

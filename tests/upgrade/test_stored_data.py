@@ -33,6 +33,7 @@ VERSIONS = {
     "d21a691": 14,
     "5ec03ad": 15,
     "458b1db": 15,
+    "681116f": 16,
 }
 NEWEST_VERSION = 17
 LATER_SCHEMA = 100

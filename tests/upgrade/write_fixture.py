@@ -30,7 +30,9 @@ RELEASES = {
     "7133692": Objects,
     **dict.fromkeys(["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01),
     "b3a7e88": Objects09,
-    **dict.fromkeys(["bce37ef", "0ffb1e5", "03f3f68", "a73fa9f", "d21a691", "5ec03ad", "458b1db"], Objects010),
+    **dict.fromkeys(
+        ["bce37ef", "0ffb1e5", "03f3f68", "a73fa9f", "d21a691", "5ec03ad", "458b1db", "681116f"], Objects010
+    ),
 }
 HERE = Path(__file__).resolve().parent
 
