@@ -139,8 +139,11 @@ impl Port {
     }
 
     async fn connect(&self) -> std::io::Result<Sender> {
+        // A machine that has a proxy for its backups usually reaches its own Region directly.
+        let may_use_proxy = self.tls.is_some()
+            && std::env::var_os("KEYWARD_PROXY_SESSIONS").is_some_and(|it| !it.is_empty());
         let stream =
-            keyward_outgoing::connect(&self.address.0, self.address.1, self.tls.is_some()).await?;
+            keyward_outgoing::connect(&self.address.0, self.address.1, may_use_proxy).await?;
         match &self.tls {
             Some((connector, name)) => start(connector.connect(name.clone(), stream).await?).await,
             None if stream.peer_addr()?.ip().is_loopback() => start(stream).await,
