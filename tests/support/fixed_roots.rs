@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_hsm::{RootId, RootProvider, SecretVec};
-use keyward_model::PrincipalArn;
+use keyward_model::{PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
 use keyward_service::{RootStore, StoredRoot};
 use tokio::sync::Notify;
@@ -44,8 +44,12 @@ impl RootStore for FixedRootStore {
         Self::reject()
     }
 
-    fn submit_share(&self, _: RootId, _: SecretVec) -> BoxFuture<'_, Result<(u8, u8), String>> {
-        Self::reject()
+    fn submit_share(
+        &self,
+        _: RootId,
+        _: SecretVec,
+    ) -> BoxFuture<'_, Result<(u8, u8), (String, Reason)>> {
+        Box::pin(async { Self::reject().await.map_err(|why| (why, Reason::Plain)) })
     }
 
     fn take_share(

@@ -140,6 +140,12 @@ impl DetailedError {
         matches!(self.0.cause, Break::Refused | Break::Certificate)
     }
 
+    /// Returns whether the node has responded in a form that this client does not know.
+    #[must_use]
+    pub fn is_unreadable(&self) -> bool {
+        self.0.cause == Break::Unreadable
+    }
+
     /// Returns whether it is the error of a request without a certificate.
     #[must_use]
     pub fn is_of_aws_port(&self) -> bool {
@@ -187,6 +193,11 @@ impl DetailedError {
     }
 }
 
+fn was_not_taken(error: &(dyn Error + 'static)) -> bool {
+    error.downcast_ref().is_some_and(hyper::Error::is_canceled)
+        || error.downcast_ref().and_then(h2::Error::reason) == Some(h2::Reason::REFUSED_STREAM)
+}
+
 impl From<Status> for DetailedError {
     fn from(status: Status) -> Self {
         let detail = rpc::Status::decode(status.details())
@@ -200,7 +211,7 @@ impl From<Status> for DetailedError {
         let mark = status.metadata().get(NOT_CONNECTED);
         let progress = if mark.is_some() || causes().any(|it| it.is::<tonic::ConnectError>()) {
             Progress::NotConnected
-        } else if causes().filter_map(|it| it.downcast_ref()).any(hyper::Error::is_canceled) {
+        } else if causes().any(was_not_taken) {
             Progress::NotTaken
         } else {
             Progress::Unknown
@@ -228,7 +239,11 @@ impl From<CallError> for DetailedError {
         let reason = found.map_or((Reason::Plain, None), |(reason, subject)| {
             (reason, subject.map(str::to_owned))
         });
-        Self::new(error, reason)
+        let mut detailed = Self::new(error, reason);
+        if detailed.code.is_none() && stored_texts::concerns_certificate(&detailed.message) {
+            detailed.0.cause = Break::Certificate;
+        }
+        detailed
     }
 }
 

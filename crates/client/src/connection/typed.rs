@@ -11,7 +11,7 @@ use tonic::Status;
 use tonic::client::Grpc;
 use zeroize::Zeroizing;
 
-use super::{Client, DetailedError, Retry};
+use super::{Break, Client, DetailedError, Retry};
 
 /// The RPCs whose changes have an invocation id.
 const WITH_RECEIPTS: [&str; 2] = ["/keyward.v1.KeyService/", "/keyward.v1.AccessService/"];
@@ -58,7 +58,9 @@ impl Client {
         // The parser's error could quote a secret.
         serde_json::from_str(&json).map_err(|_| {
             let message = "cannot read the node's response: use the node's version of keyward";
-            DetailedError::from(Status::internal(message)).with_outcome(retry_of_action(A::NAME))
+            let mut error = DetailedError::from(Status::internal(message));
+            error.0.cause = Break::Unreadable;
+            error
         })
     }
 
@@ -67,14 +69,7 @@ impl Client {
         action: String,
         parameters: BTreeMap<String, String>,
     ) -> Result<Zeroizing<String>, DetailedError> {
-        Ok(self
-            .call_with(retry_of_action(&action), v1::CallActionRequest { action, parameters })
-            .await?
-            .json
-            .into())
+        let retry = retry_of(Action::named(&action).is_none_or(Action::changes));
+        Ok(self.call_with(retry, v1::CallActionRequest { action, parameters }).await?.json.into())
     }
-}
-
-fn retry_of_action(name: &str) -> Retry {
-    retry_of(Action::named(name).is_none_or(Action::changes))
 }

@@ -12,6 +12,7 @@ pub(crate) enum Break {
     /// Either side may not accept the other's certificate.
     Certificate,
     Closed,
+    Unreadable,
     Other,
 }
 

@@ -116,7 +116,11 @@ impl Port {
         head.headers.insert(USER_AGENT, HeaderValue::from_static(agent));
         let mut sender = self.sender().await?;
         let response = sender.send_request(Request::from_parts(head, Full::new(body))).await;
-        let reply = read(response.map_err(|error| Status::unknown(cause(&error)))?).await;
+        let failed = |error: hyper::Error| match error.is_canceled() {
+            true => not_connected(cause(&error), false),
+            false => Status::unknown(cause(&error)),
+        };
+        let reply = read(response.map_err(failed)?).await;
         // A load balancer chooses another node only for a new connection.
         let mut idle = self.idle.lock();
         if reply.is_ok() && idle.len() < IDLE_CONNECTIONS_MAX {

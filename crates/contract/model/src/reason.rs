@@ -74,6 +74,8 @@ reasons! {
     NeedsKey,
     /// The question must name a token.
     NeedsToken,
+    /// The text is no share of a root.
+    InvalidShare,
     /// The node cannot write its audit trail.
     CannotRecord,
 }

@@ -1,7 +1,7 @@
 //! The one module that reads Keyward's own sentences.
 //!
-//! Audit records, the stored form of errors and nodes before 0.18.0 have only texts. So the words
-//! here are a format: add to them, and never change them. No permission depends on a result.
+//! Audit records, the stored form of errors, the client's `CallError` and nodes before 0.18.0 have only
+//! texts. So the words here are a format: add to them, and never change them. No permission depends on a result.
 
 use crate::Reason;
 use crate::ground::{Ground, Label, Part};
@@ -45,6 +45,7 @@ pub fn reason<'a>(code: &str, message: &'a str) -> (Reason, Option<&'a str>) {
         "UnrecognizedClient" if has("security token") => R::UnknownAccessKey,
         "KMSInvalidState" if has("is pending deletion") => R::PendingDeletion,
         "KMSInvalidState" if has("pending import") => R::PendingImport,
+        "KMSInvalidState" if has("invalid share") => R::InvalidShare,
         "KMSInvalidState" if ends(" is unavailable.") => R::StoreDisconnected,
         "DependencyTimeout" if has("this node cannot write its audit trail") => R::CannotRecord,
         "MalformedPolicyDocument" if has("will not allow you to update the key policy") => {
@@ -62,6 +63,18 @@ pub fn reason<'a>(code: &str, message: &'a str) -> (Reason, Option<&'a str>) {
         _ => R::Plain,
     };
     (reason, None)
+}
+
+/// Returns whether a `CallError` without a code is about either side's certificate.
+#[must_use]
+pub fn concerns_certificate(message: &str) -> bool {
+    message.contains("certificate")
+}
+
+/// Returns whether a `CallError` of the bench is about a response that cannot be right.
+#[must_use]
+pub fn is_wrong_response(message: &str) -> bool {
+    message.contains("wrong response")
 }
 
 /// What a recorded denial names as its cause.

@@ -206,7 +206,7 @@ async fn status(actions: &Actions) -> Result<(), Failure> {
 }
 
 fn print_changes(opening: &Closing) {
-    if !opening.changes.is_empty() {
+    if let Some(changes @ [_, ..]) = opening.changes.as_deref() {
         outln!(
             "\nChanges in {}. Its access keys end with break-glass; all else stays:",
             opening.account.as_str()
@@ -214,7 +214,7 @@ fn print_changes(opening: &Closing) {
         print_members!(
             Format::Table,
             "Changes",
-            opening.changes,
+            changes,
             time,
             caller,
             operation,
@@ -222,7 +222,7 @@ fn print_changes(opening: &Closing) {
             details
         );
     }
-    if let more @ 1.. = opening.unlisted_changes {
+    if let Some(more @ 1..) = opening.unlisted_changes {
         outln!("and {more} more: see `keyward audit query`");
     }
 }

@@ -251,10 +251,7 @@ pub async fn root(
             let share = share.unwrap_or_default().into_owned();
             let request = v1::SubmitShareRequest { node_id: node, root_id: root, share };
             let progress = client.call(request).await.map_err(|error| match found {
-                Err(why)
-                    if error.code.as_deref()
-                        == Some(keyward_model::ErrorCode::KMSInvalidStateException.name()) =>
-                {
+                Err(why) if error.reason() == keyward_model::Reason::InvalidShare => {
                     Failure::from(error).with_message_of(&why)
                 }
                 _ => error.into(),

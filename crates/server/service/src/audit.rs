@@ -173,7 +173,8 @@ impl Audit {
         if self.is_in_reserve() {
             let why =
                 format!("this node cannot write its audit trail: {IN_RESERVE}; try another node");
-            return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
+            return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why)
+                .because(Reason::CannotRecord));
         }
         self.check()
     }

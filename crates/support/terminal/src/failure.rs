@@ -246,6 +246,9 @@ impl From<CallError> for Failure {
 
 impl From<DetailedError> for Failure {
     fn from(error: DetailedError) -> Self {
+        if error.is_unreadable() {
+            return Self::new(&error.message);
+        }
         let (denial, key_store) = (denial_hint(&error), key_store_hint(&error));
         let next = match error.code.as_deref() {
             Some("AccessDeniedException") => denial.as_deref().or(Some(

@@ -52,8 +52,7 @@ pub async fn set_key_enabled(
     enabled: bool,
 ) -> Result<(), Failure> {
     let request = v1::GetKeyReplicationStatusRequest { key_id: key_id.to_owned() };
-    let status = client
-        .key(Retry::Safe, request, |mut c, r| async move { c.get_key_replication_status(r).await });
+    let status = client.call(request);
     let status = status.await?;
     let tasks = status.regions.iter().map(|replica| async move {
         // Only this Region itself has no endpoints in its own response.

@@ -38,7 +38,6 @@ pub(crate) enum Unapproved<'a> {
 }
 
 impl<'a> Unapproved<'a> {
-    /// Reads the message of a denial.
     pub fn of((reason, id): (Reason, Option<&'a str>)) -> Option<Self> {
         match reason {
             Reason::ApprovalPending => id.map(Self::Pending),
@@ -200,6 +199,9 @@ impl From<Failure> for Problem {
 impl From<DetailedError> for Problem {
     fn from(error: DetailedError) -> Self {
         use StatusCode as S;
+        if error.is_unreadable() {
+            return Self::unreadable("it has another form");
+        }
         let is_of_old_node = error.reason() == Reason::UnknownMethod
             || error.code.as_deref() == Some("UnknownOperationException");
         let (status, title) = match error.code.as_deref() {

@@ -96,15 +96,16 @@ objects! {
     AccessRow {
         arn: String,
         can: Vec<AllowedAction>,
-        can_change_policy: bool,
         reasons: Vec<String>,
         grounds: Vec<Ground>,
         assumable: bool,
+        did: Vec<MadeCalls>,
+        calls_of: Option<String>,
+    } + if_any {
+        can_change_policy: bool,
         assumable_by: Vec<String>,
         trusted_tokens: Vec<String>,
         has_more_assumers: bool,
-        did: Vec<MadeCalls>,
-        calls_of: Option<String>,
     }
 
     KeyAccess {

@@ -9,7 +9,7 @@ objects! {
     OpenRequest {
         approval_id: String,
         requester: String,
-        holders: Vec<String>,
+        holders: Option<Vec<String>>,
         operation: String,
         parameters: BTreeMap<String, String>,
         status: String,
@@ -47,7 +47,7 @@ objects! {
     }
 
     /// What break-glass has changed in an account.
-    Closing { account: String, changes: Vec<EmergencyChange>, unlisted_changes: u64 }
+    Closing { account: String } + if_any { changes: Vec<EmergencyChange>, unlisted_changes: u64 }
 
     /// Its status is `Sealed`, `Open` or `Used`.
     Seal {

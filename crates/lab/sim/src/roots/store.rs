@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_hsm::{Hsm, RootId, RootProvider, SecretVec};
-use keyward_model::PrincipalArn;
+use keyward_model::{PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
 use keyward_service::{RootStore, StoredRoot};
 use keyward_state::{Batch, MemStore, Store, Table, codec};
@@ -166,8 +166,15 @@ impl RootStore for SimRoots {
         })
     }
 
-    fn submit_share(&self, _: RootId, _: SecretVec) -> BoxFuture<'_, Result<(u8, u8), String>> {
-        Box::pin(std::future::ready(Err("simulated roots are not split into shares".to_owned())))
+    fn submit_share(
+        &self,
+        _: RootId,
+        _: SecretVec,
+    ) -> BoxFuture<'_, Result<(u8, u8), (String, Reason)>> {
+        Box::pin(std::future::ready(Err((
+            "simulated roots are not split into shares".to_owned(),
+            Reason::Plain,
+        ))))
     }
 
     fn take_share(

@@ -13,7 +13,7 @@ use keyward_hsm::{
     Sharing,
 };
 use keyward_input::{Input, InputError, Kind};
-use keyward_model::PrincipalArn;
+use keyward_model::{PrincipalArn, Reason};
 use keyward_pkcs11::TokenNotes;
 use keyward_raft::BoxFuture;
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
@@ -562,13 +562,16 @@ impl RootStore for Roots {
         &self,
         id: RootId,
         share: SecretVec,
-    ) -> BoxFuture<'_, Result<(u8, u8), String>> {
+    ) -> BoxFuture<'_, Result<(u8, u8), (String, Reason)>> {
         Box::pin(async move {
-            let ceremony = self.ceremony(&id)?;
+            let ceremony = self.ceremony(&id).map_err(|why| (why, Reason::Plain))?;
             let progress = RealEnv
                 .blocking(move || ceremony.root.submit_share(&share))
                 .await
-                .map_err(|e| e.to_string())?;
+                .map_err(|e| match e {
+                    keyward_hsm::RootError::ShareFormat => (e.to_string(), Reason::InvalidShare),
+                    _ => (e.to_string(), Reason::Plain),
+                })?;
             Ok((progress.given, progress.needed))
         })
     }

@@ -221,12 +221,12 @@ impl Analysis {
             self.reasons(target, can).into_iter().map(|it| (it.text, it.ground)).unzip();
         AccessRow {
             arn: subject.arn.clone(),
-            has_more_assumers: principals.len().max(tokens.len()) > ASSUMERS_MAX,
-            assumable_by: principals.into_iter().take(ASSUMERS_MAX).collect(),
-            trusted_tokens: tokens.into_iter().take(ASSUMERS_MAX).collect(),
-            can_change_policy: can
-                .iter()
-                .any(|((operation, _), ..)| *operation == Operation::PutKeyPolicy),
+            has_more_assumers: Some(principals.len().max(tokens.len()) > ASSUMERS_MAX),
+            assumable_by: Some(principals.into_iter().take(ASSUMERS_MAX).collect()),
+            trusted_tokens: Some(tokens.into_iter().take(ASSUMERS_MAX).collect()),
+            can_change_policy: Some(
+                can.iter().any(|((operation, _), ..)| *operation == Operation::PutKeyPolicy),
+            ),
             can: actions.collect(),
             reasons,
             grounds,

@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_hsm::{HsmError, ROOTS_MAX, RootHealth, RootId, RootProvider, SecretVec};
-use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn};
+use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
 use keyward_state::{Command, RegionVersion, State};
 
@@ -73,8 +73,11 @@ pub trait RootStore: Send + Sync + 'static {
     fn forget(&self, id: RootId) -> BoxFuture<'_, Result<(), String>>;
 
     /// Submits a share of a split root. Returns the number of submitted and of required shares.
-    fn submit_share(&self, id: RootId, share: SecretVec)
-    -> BoxFuture<'_, Result<(u8, u8), String>>;
+    fn submit_share(
+        &self,
+        id: RootId,
+        share: SecretVec,
+    ) -> BoxFuture<'_, Result<(u8, u8), (String, Reason)>>;
 
     /// Returns the share of `keeper`, which can be taken once: its number, its text, and the number
     /// of shares that keepers have not taken yet.
@@ -211,8 +214,11 @@ impl<E: Env> Cluster<E> {
             }
             RootCommand::SubmitShare { root, share } => {
                 let share = SecretVec::new(share.into_bytes());
-                let (submitted, required) =
-                    self.roots.submit_share(root, share).await.map_err(invalid_state)?;
+                let (submitted, required) = self
+                    .roots
+                    .submit_share(root, share)
+                    .await
+                    .map_err(|(why, reason)| invalid_state(why).because(reason))?;
                 Ok(RootResponse::Progress(submitted, required))
             }
             RootCommand::NextShare { root } => Err(invalid_state(format!(

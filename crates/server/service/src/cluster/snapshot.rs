@@ -91,7 +91,7 @@ impl<E: Env> Cluster<E> {
 }
 
 impl<E: Env> SnapshotJob<E> {
-    /// Writes the snapshot. `out` must write to a disk and must not wait for a client, because
+    /// Writes the snapshot. `out` must not wait for a client, because
     /// deleted keys are not purged from this node's files meanwhile.
     ///
     /// # Errors

@@ -555,7 +555,7 @@ impl<'a> ActionContext<'a> {
                 OpenRequest {
                     approval_id: one.id.clone(),
                     requester: one.requester.arn.to_string(),
-                    holders: one.holders.iter().map(ToString::to_string).collect(),
+                    holders: Some(one.holders.iter().map(ToString::to_string).collect()),
                     operation: one.operation.clone(),
                     parameters,
                     status: status.to_owned(),

@@ -41,8 +41,8 @@ pub(super) fn shown_changes(account: AccountId, opening: Option<&BreakGlassOpeni
     };
     Closing {
         account: account.to_string(),
-        changes: opening.iter().flat_map(|it| &it.changes).cloned().map(show).collect(),
-        unlisted_changes: opening.map_or(0, |opening| opening.unlisted_changes.into()),
+        changes: Some(opening.iter().flat_map(|it| &it.changes).cloned().map(show).collect()),
+        unlisted_changes: Some(opening.map_or(0, |opening| opening.unlisted_changes.into())),
     }
 }
 

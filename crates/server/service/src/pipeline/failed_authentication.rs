@@ -44,8 +44,6 @@ impl<E: Env> Kms<E> {
     }
 
     fn reason(&self, caller: Option<&Caller>, error: &KmsError) -> Option<&'static str> {
-        // AWS's words, by which its SDKs also recognize a wrong clock.
-
         Some(match (error.code, caller) {
             (ErrorCode::MissingAuthenticationTokenException, _) => "no_signature",
             (ErrorCode::IncompleteSignatureException, _) => "malformed_signature",

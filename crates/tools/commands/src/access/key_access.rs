@@ -74,10 +74,10 @@ impl KeyAccessArgs {
         let rows: Vec<_> = found.principals.iter().map(row).collect();
         print_list(actions.format, "Principals", &columns, &rows);
         for role in &found.principals {
-            for other in role.assumable_by.iter().chain(role.trusted_tokens.as_slice()) {
+            for other in role.assumable_by.iter().chain(&role.trusted_tokens).flatten() {
                 outln!("{} can assume {}", shown_name(other), role.arn.as_str());
             }
-            if role.has_more_assumers {
+            if role.has_more_assumers == Some(true) {
                 outln!("and more: see `keyward key who-can`");
             }
         }

@@ -57,27 +57,13 @@ impl KeySearchArgs {
             .optional(p::KeyId, self.key_id.as_ref());
         let actions = Actions::as_operator(connect, self.account)?;
         let found = all_rows(&actions, request).await?;
-        print(
-            actions.format,
-            &found,
-            found.keys.iter().map(|key| &key.hidden),
-            |one| {
-                key_cells(
-                    one,
-                    members!(
-                        one,
-                        key_id,
-                        account,
-                        aliases,
-                        key_state,
-                        last_used,
-                        tags,
-                        description
-                    ),
-                )
-            },
-            &found.keys,
-        );
+        let cells = |it: &FoundKey| {
+            key_cells(
+                it,
+                members!(it, key_id, account, aliases, key_state, last_used, tags, description),
+            )
+        };
+        print(actions.format, &found, found.keys.iter().map(|key| &key.hidden), cells, &found.keys);
         Ok(())
     }
 }

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use keyward_client::{CallError, Client, ClientConfig};
 use keyward_load::aws::{AwsClient, AwsConfig, Endpoint};
 use keyward_load::{Attempts, Call, ClientConnection};
+use keyward_model::stored_texts;
 use keyward_terminal::Failure;
 
 /// A load keeps statistics for each of its connections. With fewer, its tasks wait for each other.
@@ -107,11 +108,11 @@ impl Caller {
                 "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, --region, and \
                  this machine's clock"
             }
-            (Self::Aws(_), None) if error.message.contains("peer certificate") => {
+            (Self::Aws(_), None) if stored_texts::concerns_certificate(&error.message) => {
                 "check that the CA file (--ca, KEYWARD_CA or AWS_CA_BUNDLE) has the authority of \
                  the server's certificate, and that the certificate names the URL's host"
             }
-            (_, None) if error.message.contains("wrong response") => {
+            (_, None) if stored_texts::is_wrong_response(&error.message) => {
                 "the endpoint answers, but not as AWS KMS does: check which server it leads to"
             }
             (Self::Aws(_), None) if !error.outcome_unknown => {

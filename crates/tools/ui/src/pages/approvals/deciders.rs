@@ -36,7 +36,7 @@ pub(super) async fn deciders<'a>(
         let is_in = |arns: &[String]| arns.iter().any(|one| one == arn);
         let has_asked =
             approval.open.requester == arn || approval.parameter("sessionOf") == Some(arn);
-        let is_requester = has_asked || is_in(&approval.open.holders);
+        let is_requester = has_asked || approval.open.holders.as_deref().is_some_and(is_in);
         let is_approver = is_in(&rule.approvers);
         // The Region lists to an approver the requests that they may decide, and their own.
         let may_deny = is_operator

@@ -171,7 +171,7 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
 
 fn origin(visit: &Visit, approval: &Approval) -> Markup {
     let requester = approval.open.requester.as_str();
-    let others = approval.open.holders.iter().filter(|one| *one != requester);
+    let others = approval.open.holders.iter().flatten().filter(|one| *one != requester);
     let others: Vec<_> = others.cloned().collect();
     let mut rows = vec![("Requester", person(visit, requester))];
     rows.extend(approval.open.reason.as_deref().map(|reason| ("Their reason", verbatim(reason))));

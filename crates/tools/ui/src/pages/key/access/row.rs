@@ -48,9 +48,9 @@ impl<'a> Row<'a> {
             can,
             reasons,
             grounds: &found.grounds,
-            assumers: found.assumable_by.iter().chain(found.trusted_tokens.as_slice()).collect(),
-            has_more_assumers: found.has_more_assumers,
-            can_change_policy: found.can_change_policy,
+            assumers: found.assumable_by.iter().chain(&found.trusted_tokens).flatten().collect(),
+            has_more_assumers: found.has_more_assumers == Some(true),
+            can_change_policy: found.can_change_policy == Some(true),
             calls_of: found.calls_of.as_deref(),
             did,
         }
