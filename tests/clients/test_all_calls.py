@@ -159,9 +159,12 @@ def answer(caller, call):
 def outcome(caller, second, call):
     error = answer(caller, call)
     if waiting := re.search(r"approval id (\w+) is pending", error.Message):
+        assert (error.Reason, error.Subject) == ("ApprovalPending", waiting[1])
         assert not answer(second, ("keyward", "DenyRequest", {"ApprovalId": waiting[1]})).Code
         assert outcome(caller, second, call) == "-"
         return "asks"
+    if error.Code == "AccessDeniedException" and "(request id " in error.Message:
+        assert error.Reason in {"Denied", "ApprovalDenied"} and f" id {error.Subject}" in error.Message
     return "-" if error.Code == "AccessDeniedException" else "yes"
 
 

@@ -126,3 +126,16 @@ def test_a_backup_job_keeps_the_systems_authorities_beside_ssl_cert_file(regions
         for named in ["other.pem", "missing.pem"]:
             run("unshare", "--mount", "sh", "-c", script, env=job.variables(SSL_CERT_FILE=str(tmp_path / named)))
         assert store.headers
+
+
+def test_a_directory_of_authorities_counts_once_it_is_hashed(regions, tmp_path):
+    job, directory = Job(regions, tmp_path), tmp_path / "certs"
+    directory.mkdir()
+    job.env |= {"KEYWARD_BACKUP_STORE": "s3://bucket/eu/", "AWS_ACCESS_KEY_ID": "test", "AWS_SECRET_ACCESS_KEY": "test"}
+    with mock_s3(self_signed(directory / "s3.pem", f"{P521} -subj /CN=localhost")) as store:
+        job.env["KEYWARD_BACKUP_S3_ENDPOINT"] = f"https://localhost:{store.server_port}"
+        job.env["SSL_CERT_DIR"] = f"{tmp_path / 'missing'}:{directory}"
+        assert "certificate" in job.fails("list", status=1) and not store.headers
+        run("openssl", "rehash", directory)
+        job("list")
+        assert store.headers

@@ -12,6 +12,7 @@ import time
 from types import SimpleNamespace
 
 import pytest
+import test_outgoing
 from issuer import AUDIENCE, Issuer
 from parity.access import allow, new_name, policy
 from production import Region
@@ -20,6 +21,7 @@ from web_identity_support import web_trust
 
 ROLE = f"arn:aws:iam::{ACCOUNT}:role/job"
 EXCHANGE = "AssumeRoleWithWebIdentity"
+tunnel = test_outgoing.proxy
 
 
 class Job:
@@ -391,3 +393,10 @@ def test_a_foreign_response_is_neither_followed_nor_shown_nor_kept(job):
         with proxy(job.region.nodes[0], edit) as (url, _):
             assert cause in job.fails(1, "key", "random", KEYWARD_ENDPOINTS=url)
     assert job.issuer.requests == []
+
+
+def test_a_session_uses_the_http_proxy_only_on_request(job, tunnel):
+    job.run("key", "random", KEYWARD_HTTPS_PROXY=tunnel.url)
+    assert not tunnel.targets
+    job.run("key", "random", KEYWARD_HTTPS_PROXY=tunnel.url, KEYWARD_PROXY_SESSIONS="1")
+    assert f"127.0.0.1:{job.region.nodes[0].aws_port}" in tunnel.targets
