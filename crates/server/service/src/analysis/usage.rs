@@ -55,7 +55,9 @@ impl<E: Env> Analyses<E> {
             row.alias = ctx.alias_of(&row.name).map(str::to_owned);
         }
         let gaps = self.usage_gaps((&hours, removed), &missing, report.calls_without_details);
-        Ok(Report { not_covered: Some(gaps), missing_nodes: missing, ..report }.into())
+        let report = Report { not_covered: Some(gaps), missing_nodes: missing, ..report };
+        // A page has thousands of rows.
+        Ok(self.host.env().blocking(move || report.into()).await)
     }
 
     /// Brings the newest calls into this node's totals. Returns the nodes that did not send theirs.

@@ -67,10 +67,13 @@ fn parameter(action: &Action, name: &str, key: &str) -> Vec<(String, String)> {
     let list = |end: &str, items: Vec<String>| -> Vec<_> {
         (1..).zip(items).map(|(at, item)| (format!("{name}.member.{at}{end}"), item)).collect()
     };
+    // The policies and tags of a session share one limit.
+    let count = if action.name() == "AssumeRole" { 8 } else { 50 };
+    let names = || names().take(count);
     let pairs = |start: &str| {
         [
             list(".Key", names().map(|it| format!("{start}{it}")).collect()),
-            list(".Value", vec!["v".repeat(256); 50]),
+            list(".Value", vec!["v".repeat(256); count]),
         ]
         .concat()
     };

@@ -7,6 +7,8 @@ use keyward_model::{EntityKind, KmsError, Reason, SERVICE_ARN_PREFIX};
 use keyward_policy::{PolicyKind, PrincipalName, is_aws_service};
 use keyward_state::{BoundPolicy, Document, Entity, HomeId, RegionVersion, State};
 
+use crate::resolve::account_in;
+
 /// A policy that neither allows nor denies anything.
 pub(crate) static EMPTY_POLICY: LazyLock<BoundPolicy> = LazyLock::new(|| {
     let text = r#"{"Statement":{"Effect":"Deny","Principal":"*"}}"#;
@@ -99,19 +101,24 @@ pub(crate) fn service_of(party: &str) -> Option<&str> {
 /// who edits the policy gives its permissions to a new principal of that name by accident.
 pub(crate) fn shown_text(state: &State, policy: &BoundPolicy) -> String {
     let mut text = policy.document.text().to_owned();
+    // For each ARN, and for each role without its path: the first id, unless one of them still exists.
+    let mut deleted = BTreeMap::new();
+    for (id, arn) in &policy.principals {
+        let exists = state.entities_at(arn).any(|entity| entity.id == *id);
+        let is_role = arn.splitn(6, ':').last().is_some_and(|it| it.starts_with("role/"));
+        let role = is_role.then(|| (account_in(arn), arn.rsplit('/').next().unwrap_or_default()));
+        for name in role.into_iter().chain([(None, arn.as_str())]) {
+            deleted.entry(name).or_insert(Some(id)).take_if(|_| exists);
+        }
+    }
     for named in policy.document.policy().principals().iter().rev().filter(|named| named.is_allowed)
     {
-        let bound = policy.principals.iter().filter(|(_, arn)| match &named.name {
-            PrincipalName::Arn(named) => *arn == named,
-            PrincipalName::RoleSession { account, role, .. } => {
-                arn.starts_with(&EntityKind::Role.arn(*account, "/"))
-                    && arn.rsplit('/').next() == Some(role)
-            }
-            _ => false,
-        });
-        let exists =
-            bound.clone().any(|(id, arn)| state.entities_at(arn).any(|entity| entity.id == *id));
-        if !exists && let Some((id, _)) = bound.min() {
+        let name = match &named.name {
+            PrincipalName::Arn(arn) => (None, arn.as_str()),
+            PrincipalName::RoleSession { account, role, .. } => (Some(*account), role.as_str()),
+            _ => continue,
+        };
+        if let Some(Some(id)) = deleted.get(&name) {
             text.replace_range(named.span.clone(), &format!("{id:?}"));
         }
     }
