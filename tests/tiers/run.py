@@ -55,6 +55,7 @@ TIMING_TARGETS = {
     "keyward::region": ["--test", "region"],
     "keyward-crypto::algorithms": ["--test", "algorithms"],
     "keyward-hsm::hsm": ["--test", "hsm"],
+    "keyward-service::service": ["--test", "service"],
     "keyward-policy::policy": ["--test", "policy"],
     "keyward-server-grpc::hostile": ["--test", "hostile"],
     # With the whole workspace, `--lib` would optimise the tests of every library.

@@ -204,7 +204,7 @@ mod tests {
                     "{read:?}"
                 );
             }
-            true
+            denied(sid).is_some()
         });
     }
 }
