@@ -82,6 +82,7 @@ pub(crate) fn explain(status: &Status) -> (String, Break) {
             "the connection was closed at once, as a load balancer does if no node is ready",
             Break::Other,
         ),
+        ("KEYWARD_HTTPS_PROXY", "the HTTP proxy has not opened a connection", Break::Other),
         ("dns error", "the host name cannot be resolved", Break::Other),
         ("Connection refused", "nothing listens there: is the node running?", Break::Other),
     ];

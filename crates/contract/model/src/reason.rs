@@ -36,7 +36,7 @@ reasons! {
     Unstated,
     /// The error code says all.
     Plain,
-    /// Access is denied. The subject is the request id.
+    /// A call of KMS, IAM or STS is denied. The subject is the request id.
     Denied,
     /// A second person must approve. The subject is the approval id.
     ApprovalPending,
@@ -46,7 +46,7 @@ reasons! {
     UnknownMethod,
     /// The body of the request has stalled.
     RequestTimeout,
-    /// The policies, tags and claims of a session exceed their space.
+    /// What STS calls `PackedPolicyTooLarge`.
     SessionTooLarge,
     /// The date of the signature is too far from the node's time.
     SignatureTime,
@@ -58,13 +58,13 @@ reasons! {
     PendingDeletion,
     /// The key lacks its material.
     PendingImport,
-    /// The key's custom key store is not connected.
+    /// The key is unavailable, because its custom key store is not connected.
     StoreDisconnected,
     /// A custom key store cannot serve the call. The subject is its id.
     StoreTrouble,
     /// A key in an external key store needs `XksKeyId`.
     NeedsXksKey,
-    /// A key in an HSM has no `XksKeyId`.
+    /// Only a key in an external key store has an `XksKeyId`.
     TakesNoXksKey,
     /// A policy is invalid. The subject is the number of the line.
     PolicyLine,

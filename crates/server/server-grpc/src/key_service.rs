@@ -20,7 +20,7 @@ use http_body::{Body, Frame};
 use hyper::body::Incoming;
 use keyward_api::{Operation, Request as Message, Response as KmsResponse, Rpc};
 use keyward_env::{Env, RealEnv};
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, Reason};
 use keyward_raft::BoxFuture;
 use keyward_service::{Call, Kms, Pipeline, ResponseFuture};
 use tonic::Status;
@@ -51,6 +51,7 @@ pub(crate) fn operation_at(path: &str) -> Option<Result<Operation, KmsError>> {
     Some(Operation::named(name).ok_or_else(|| {
         let message = format!("KeyService has no method '{name}'");
         KmsError::new(ErrorCode::UnsupportedOperationException, message)
+            .because(Reason::UnknownMethod)
     }))
 }
 

@@ -16,7 +16,7 @@ use http_body::Body;
 use hyper::body::Incoming;
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::REQUEST_BYTES_MAX;
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, Reason};
 use keyward_raft::BoxFuture;
 
 use keyward_connection::{IdentityLimits, Reservation, Resource};
@@ -106,7 +106,8 @@ impl<B: Body<Data = Bytes, Error: Display> + Unpin> RequestBody<B> {
         }
         ready!(unfinished.deadline.as_mut().poll(context));
         let message = "the request did not arrive before its deadline";
-        Poll::Ready(Err(KmsError::new(ErrorCode::DependencyTimeoutException, message)))
+        Poll::Ready(Err(KmsError::new(ErrorCode::DependencyTimeoutException, message)
+            .because(Reason::RequestTimeout)))
     }
 
     fn add(&mut self, data: Bytes) -> Result<(), KmsError> {

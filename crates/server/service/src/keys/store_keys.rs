@@ -55,7 +55,8 @@ fn validate(
     if request.xks_key_id.is_some() != is_external {
         return Err(KmsError::validation(
             "XksKeyId is required if Origin is EXTERNAL_KEY_STORE, and not valid otherwise.",
-        ));
+        )
+        .because(if is_external { Reason::NeedsXksKey } else { Reason::TakesNoXksKey }));
     }
     let (Some(store), Some(store_type)) = (&request.custom_key_store_id, origin.store_type())
     else {
