@@ -31,7 +31,7 @@ def test_every_node_serves_a_key_and_returns_typed_errors(dev_env):
             node.Decrypt(messages.DecryptRequest(CiphertextBlob=blob))
         assert failure.value.code() == grpc.StatusCode.FAILED_PRECONDITION
         assert stubs.error_detail(failure.value) == messages.ErrorDetail(
-            Code="DisabledException", Message=f"{key.Arn} is disabled.", Retryable=False)
+            Code="DisabledException", Message=f"{key.Arn} is disabled.", Retryable=False, Reason="")
 
 
 @pytest.mark.parametrize("service", ["", "keyward.v1.KeyService"])
