@@ -6,26 +6,18 @@ use std::sync::Arc;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, DATE, HOST, USER_AGENT};
 use http::request::Parts;
-use http::{HeaderValue, Request, Response};
-use http_body_util::{BodyExt, Full, Limited};
-use hyper::body::Incoming;
-use hyper::client::conn::http1::{SendRequest, handshake};
-use hyper_util::rt::TokioIo;
-use keyward_env::{Env, RealEnv};
+use http::{HeaderValue, Request};
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
 use keyward_model::limits::{ENCODING_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
-use keyward_outgoing::{Trust, is_untrusted, tls_error};
+use keyward_outgoing::{Client, Limits, Reach, SendError, Server, Trust, is_untrusted, tls_error};
 use keyward_proto::rpc;
-use parking_lot::Mutex;
 use prost::Message;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::rustls::AlertDescription::{CertificateRequired, NoApplicationProtocol};
 use tokio_rustls::rustls::CertificateError::{BadSignature, UnknownIssuer};
 use tokio_rustls::rustls::InvalidMessage::InvalidContentType;
 use tokio_rustls::rustls::pki_types::ServerName;
-use tokio_rustls::rustls::{self};
+use tokio_rustls::rustls::{self, ClientConfig};
 use tonic::{Code, Status};
 
 use super::SessionConfigError;
@@ -35,17 +27,13 @@ use crate::error::not_connected;
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
 /// As in gRPC.
 pub(super) const MESSAGE_BYTES_MAX: usize = 4 << 20;
-const IDLE_CONNECTIONS_MAX: usize = 8;
 const WRONG_PORT: &str = "a session needs the node's AWS port (aws.listen)";
-
-type Sender = SendRequest<Full<Bytes>>;
 
 pub(super) struct Port {
     /// The value of the header `Host`.
     authority: String,
-    address: (String, u16),
-    tls: Option<(TlsConnector, ServerName<'static>)>,
-    idle: Mutex<Vec<Sender>>,
+    has_tls: bool,
+    client: Client,
 }
 
 /// The response to a call that has succeeded.
@@ -59,18 +47,18 @@ pub(super) struct Reply {
 }
 
 /// Returns the TLS settings that trust only the authorities in `pem`.
-pub(super) fn connector(pem: &[u8]) -> Result<TlsConnector, SessionConfigError> {
+pub(super) fn connector(pem: &[u8]) -> Result<Arc<ClientConfig>, SessionConfigError> {
     let authorities = Input::memory("authority", pem, Kind::PEM).and_then(|pem| pem.authorities());
     let authorities = authorities.map_err(|error| SessionConfigError::Authority(error.detail()))?;
     let mut config = Trust::new(authorities).tls().with_no_client_auth();
     config.alpn_protocols = vec![b"http/1.1".to_vec()];
-    Ok(Arc::new(config).into())
+    Ok(Arc::new(config))
 }
 
 impl Port {
     pub(super) fn new(
         endpoint: &str,
-        connector: Option<&TlsConnector>,
+        connector: Option<&Arc<ClientConfig>>,
     ) -> Result<Self, SessionConfigError> {
         let (authority, has_tls, default_port) = match endpoint.split_once("://") {
             None => (endpoint, true, None),
@@ -83,21 +71,26 @@ impl Port {
         let (host, port) = host_and_port(authority)
             .or_else(|| host_and_port(with_port.as_deref()?))
             .ok_or(SessionConfigError::Endpoint)?;
-        let name =
-            ServerName::try_from(host.to_owned()).map_err(|_| SessionConfigError::Endpoint)?;
+        ServerName::try_from(host).map_err(|_| SessionConfigError::Endpoint)?;
         let is_loopback = host.parse().map_or(host == "localhost", |ip: IpAddr| ip.is_loopback());
-        let tls = match (has_tls, connector) {
-            (true, Some(connector)) => Some((connector.clone(), name)),
+        // A machine that has a proxy for its backups usually reaches its own Region directly.
+        let uses_proxy =
+            std::env::var_os("KEYWARD_PROXY_SESSIONS").is_some_and(|it| !it.is_empty());
+        let (tls, reach) = match (has_tls, connector) {
+            (true, Some(connector)) => {
+                (Some(connector.clone()), if uses_proxy { Reach::Named } else { Reach::Direct })
+            }
             (true, None) => return Err(SessionConfigError::NoAuthority(endpoint.to_owned())),
-            (false, _) if is_loopback => None,
+            (false, _) if is_loopback => (None, Reach::Loopback),
             (false, _) => return Err(SessionConfigError::NeedsTls(endpoint.to_owned())),
         };
-        let (authority, address) = (authority.to_owned(), (host.to_owned(), port));
-        Ok(Self { authority, address, tls, idle: Mutex::default() })
+        let server = Server { host: host.to_owned(), port, tls, reach };
+        let client = Client::new(server, Limits { open: CONNECT_TIMEOUT, ..Limits::USUAL });
+        Ok(Self { authority: authority.to_owned(), has_tls, client })
     }
 
     pub(super) fn url(&self) -> String {
-        format!("{}://{}", if self.tls.is_some() { "https" } else { "http" }, self.authority)
+        format!("{}://{}", if self.has_tls { "https" } else { "http" }, self.authority)
     }
 
     /// Returns the head of a request that asks for the messages of gRPC.
@@ -114,60 +107,23 @@ impl Port {
         // Not signed, since proxies change it.
         let agent = concat!("keyward/", env!("CARGO_PKG_VERSION"));
         head.headers.insert(USER_AGENT, HeaderValue::from_static(agent));
-        let mut sender = self.sender().await?;
-        let response = sender.send_request(Request::from_parts(head, Full::new(body))).await;
-        let failed = |error: hyper::Error| match error.is_canceled() {
-            true => not_connected(cause(&error), false),
-            false => Status::unknown(cause(&error)),
-        };
-        let reply = read(response.map_err(failed)?).await;
-        // A load balancer chooses another node only for a new connection.
-        let mut idle = self.idle.lock();
-        if reply.is_ok() && idle.len() < IDLE_CONNECTIONS_MAX {
-            idle.push(sender);
-        }
-        reply
-    }
-
-    async fn sender(&self) -> Result<Sender, Status> {
-        let next_idle = || self.idle.lock().pop();
-        while let Some(mut sender) = next_idle() {
-            if sender.ready().await.is_ok() {
-                return Ok(sender);
+        let sent = self.client.send(Request::from_parts(head, keyward_outgoing::body(body))).await;
+        let mut response = sent.map_err(|error| match error {
+            SendError::Dial(error) | SendError::Open(error) => {
+                not_connected(format!("no connection: {}", cause(&error)), is_untrusted(&error))
             }
-        }
-        let connected = RealEnv.timeout(CONNECT_TIMEOUT, self.connect()).await;
-        connected.unwrap_or_else(|| Err(std::io::ErrorKind::TimedOut.into())).map_err(|error| {
-            not_connected(format!("no connection: {}", cause(&error)), is_untrusted(&error))
-        })
-    }
-
-    async fn connect(&self) -> std::io::Result<Sender> {
-        // A machine that has a proxy for its backups usually reaches its own Region directly.
-        let may_use_proxy = self.tls.is_some()
-            && std::env::var_os("KEYWARD_PROXY_SESSIONS").is_some_and(|it| !it.is_empty());
-        let stream =
-            keyward_outgoing::connect(&self.address.0, self.address.1, may_use_proxy).await?;
-        match &self.tls {
-            Some((connector, name)) => start(connector.connect(name.clone(), stream).await?).await,
-            None if stream.peer_addr()?.ip().is_loopback() => start(stream).await,
-            None => Err(std::io::Error::other("it is not a loopback address: use https://")),
-        }
+            SendError::Http(error) if error.is_canceled() => not_connected(cause(&error), false),
+            SendError::Http(error) => Status::unknown(cause(&error)),
+        })?;
+        // After an error the connection ends: a load balancer chooses another node only for a new one.
+        let reply = read(&mut response).await?;
+        response.keep();
+        Ok(reply)
     }
 }
 
-async fn start(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-) -> std::io::Result<Sender> {
-    let (sender, connection) =
-        handshake(TokioIo::new(stream)).await.map_err(std::io::Error::other)?;
-    // The requests report the errors of their connection.
-    RealEnv.spawn(async move { drop(connection.await) });
-    Ok(sender)
-}
-
-async fn read(response: Response<Incoming>) -> Result<Reply, Status> {
-    let (head, body) = response.into_parts();
+async fn read(response: &mut keyward_outgoing::Reply) -> Result<Reply, Status> {
+    let head = response.head.clone();
     let text = |name| head.headers.get(name).and_then(|value| value.to_str().ok());
     // Another server's body is not shown: it could quote the request.
     let Some(region) = text(REGION_HEADER) else {
@@ -179,13 +135,13 @@ async fn read(response: Response<Incoming>) -> Result<Reply, Status> {
             ),
         }));
     };
-    let body = Limited::new(body, MESSAGE_BYTES_MAX).collect().await;
-    let body = body.map_err(|error| Status::unknown(describe(&*error)))?.to_bytes();
+    let body = response.bytes(MESSAGE_BYTES_MAX).await;
+    let body = body.map_err(|error| Status::unknown(describe(&error)))?;
     if !head.status.is_success() {
-        return Err(typed_status(body.into()));
+        return Err(typed_status(body));
     }
     Ok(Reply {
-        body,
+        body: body.into(),
         region: region.to_owned(),
         date: text(DATE.as_str()).and_then(keyward_sigv4::parse_http_date),
         retry_window: head.headers.get(RETRY_WINDOW_HEADER).cloned(),

@@ -5,19 +5,16 @@
 use std::net::{SocketAddr, ToSocketAddrs};
 use std::sync::Arc;
 
-use http_body_util::Full;
 use hyper::header::{ACCEPT, ACCEPT_ENCODING, CONNECTION, HOST, USER_AGENT};
 use hyper::{Request, StatusCode};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::describe;
-use keyward_outgoing::{ExchangeError, NEXT_ADDRESS_DELAY, Trust, connect_checked, is_untrusted};
+use keyward_outgoing::{
+    Body, BodyError, Client, Limits, Reach, SendError, Server, Trust, is_untrusted,
+};
 use keyward_service::{FetchError, IssuerClient, IssuerRequest};
-use rustls::pki_types::ServerName;
-use tokio::net::TcpStream;
 use tokio::sync::watch;
-use tokio_rustls::TlsConnector;
-use tokio_rustls::client::TlsStream;
 
 use crate::config::Config;
 use crate::outbound;
@@ -32,7 +29,7 @@ impl IssuerClient for HttpsIssuers {
     ) -> BoxFuture<'a, Result<Vec<u8>, FetchError>> {
         Box::pin(async move {
             let addresses = self.allowed_addresses(request).await?;
-            exchange(connect(request, &addresses).await?, request).await
+            exchange(server(request, addresses).await?, request).await
         })
     }
 }
@@ -70,42 +67,44 @@ fn trust(ca: Option<&str>, thumbprints: Vec<String>) -> Result<Trust, InputError
     }
 }
 
-/// Connects to the first of `addresses` that responds. There is at least one.
-async fn connect(
+async fn server(
     request: &IssuerRequest<'_>,
-    addresses: &[SocketAddr],
-) -> Result<TlsStream<TcpStream>, FetchError> {
-    let name = ServerName::try_from(request.url.host().to_owned()).map_err(|e| unreachable(&e))?;
+    addresses: Vec<SocketAddr>,
+) -> Result<Server, FetchError> {
     let (ca, thumbprints) = (request.ca.map(str::to_owned), request.thumbprints.to_vec());
     let trust = RealEnv.blocking(move || trust(ca.as_deref(), thumbprints)).await;
     let trust = trust.map_err(|error| FetchError::Certificate(error.to_string()))?;
-    let tls = TlsConnector::from(Arc::new(trust.tls().with_no_client_auth()));
-    let tcp = connect_checked(request.url.host(), addresses, NEXT_ADDRESS_DELAY).await;
-    tls.connect(name, tcp.map_err(|error| unreachable(&error))?).await.map_err(|error| {
-        match is_untrusted(&error) {
-            true => FetchError::Certificate(error.to_string()),
-            false => unreachable(&error),
-        }
+    let tls = Some(Arc::new(trust.tls().with_no_client_auth()));
+    Ok(Server {
+        host: request.url.host().to_owned(),
+        port: request.url.port(),
+        tls,
+        reach: Reach::Checked(addresses),
     })
 }
 
-async fn exchange(
-    stream: TlsStream<TcpStream>,
-    request: &IssuerRequest<'_>,
-) -> Result<Vec<u8>, FetchError> {
+async fn exchange(server: Server, request: &IssuerRequest<'_>) -> Result<Vec<u8>, FetchError> {
     let head = Request::get(&*request.url.path_and_query())
         .header(HOST, request.url.authority())
         .header(USER_AGENT, "keyward")
         .header(ACCEPT, "application/json, application/jwk-set+json, */*")
         .header(ACCEPT_ENCODING, "identity")
         .header(CONNECTION, "close")
-        .body(Full::default())
+        .body(Body::default())
         .map_err(|error| FetchError::Invalid(error.to_string()))?;
-    let limit = |status| (status == StatusCode::OK).then_some(request.bytes_max);
-    match keyward_outgoing::exchange(stream, head, limit).await {
-        Ok((head, body)) if head.status == StatusCode::OK => Ok(body.into()),
-        Ok((head, _)) => Err(FetchError::Status(head.status.as_u16())),
-        Err(ExchangeError::Http(error)) if !error.is_parse() => Err(unreachable(&error)),
-        Err(error) => Err(FetchError::Invalid(describe(&error))),
+    let sent = Client::new(server, Limits::USUAL).send(head).await;
+    let mut reply = sent.map_err(|error| match error {
+        SendError::Open(error) if is_untrusted(&error) => {
+            FetchError::Certificate(error.to_string())
+        }
+        SendError::Http(error) if error.is_parse() => FetchError::Invalid(describe(&error)),
+        error => unreachable(&error),
+    })?;
+    if reply.head.status != StatusCode::OK {
+        return Err(FetchError::Status(reply.head.status.as_u16()));
     }
+    reply.bytes(request.bytes_max).await.map_err(|error| match error {
+        BodyError::Broken(error) if !error.is_parse() => unreachable(&error),
+        error => FetchError::Invalid(describe(&error)),
+    })
 }

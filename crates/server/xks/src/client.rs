@@ -1,7 +1,5 @@
 //! Builds and signs the requests to a proxy.
 
-use std::sync::Arc;
-
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use http::header::{CONTENT_TYPE, HOST, USER_AGENT};
@@ -14,8 +12,8 @@ use keyward_key_store::{
 use keyward_sigv4::{Signer, sha256_digits};
 use serde_json::{Map, Value};
 
-use crate::pool::{Dialer, Pool};
 use crate::response;
+use crate::route::{Dialer, Https};
 use crate::target::{Endpoint, canonical_path, check_path, key_path};
 
 /// The service in the scope of a signature.
@@ -29,7 +27,7 @@ pub struct ProxyClient {
     path: String,
     region: String,
     credential: ProxyCredential,
-    pool: Arc<Pool>,
+    https: Https,
 }
 
 impl ProxyClient {
@@ -46,7 +44,7 @@ impl ProxyClient {
             path: target.path.clone(),
             region: target.region.clone(),
             credential,
-            pool: Pool::new(endpoint.host.clone(), dialer(&endpoint)),
+            https: Https::new(endpoint.host.clone(), dialer(&endpoint)),
         })
     }
 
@@ -82,7 +80,7 @@ impl ProxyClient {
         let request = self.signed(action, Value::from(body).to_string()).ok_or_else(|| {
             StoreError::new(Fault::Configuration, "the access key id does not fit into a header")
         })?;
-        match self.pool.exchange(request).await? {
+        match self.https.exchange(request).await? {
             (StatusCode::OK, body) => Ok(body),
             (status, body) => Err(response::error(status, &body)),
         }

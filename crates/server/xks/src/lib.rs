@@ -5,20 +5,20 @@
 //!
 //! # Files
 //! * `client.rs` builds and signs requests, to the place that `target.rs` has checked.
-//! * `pool.rs` keeps the connections, and `response.rs` checks what arrives.
+//! * `route.rs` reaches the proxy, and `response.rs` checks what arrives.
 //! * `rehearsal.rs` is a proxy for drills.
 
 mod client;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
-mod pool;
 pub mod rehearsal;
 mod response;
+mod route;
 mod target;
 #[cfg(test)]
 mod tests;
 
 pub use client::ProxyClient;
-pub use pool::Dialer;
+pub use route::Dialer;
 pub use target::Endpoint;

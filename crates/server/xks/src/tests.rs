@@ -19,8 +19,8 @@ use serde_json::{Value, json};
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
-use crate::pool::CONNECTIONS_MAX;
 use crate::rehearsal::{ACCESS_KEY_ID, Behavior, PATH, RehearsalProxy, SECRET_ACCESS_KEY};
+use crate::route::CONNECTIONS_MAX;
 use crate::target::{canonical_path, check_path, key_path};
 use crate::{Dialer, Endpoint, ProxyClient, response};
 

@@ -2,13 +2,10 @@
 
 use std::io;
 use std::net::SocketAddr;
-use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures_util::future::select_ok;
-use http::Uri;
-use hyper_util::rt::TokioIo;
-use keyward_env::{BoxFuture, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use tokio::net::{TcpStream, lookup_host};
 
 use crate::proxy::Proxy;
@@ -16,7 +13,7 @@ use crate::proxy::Proxy;
 /// The most addresses of a name that are tried.
 pub const ADDRESSES_MAX: usize = 8;
 /// The usual time after which the next address is tried too (RFC 8305).
-pub const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
+pub(crate) const NEXT_ADDRESS_DELAY: Duration = Duration::from_millis(250);
 
 /// Returns the first addresses of a name. IPv6 and IPv4 take turns, since the route for one of them
 /// may be dead (RFC 8305).
@@ -32,10 +29,9 @@ pub fn addresses_to_try(found: impl IntoIterator<Item = SocketAddr>) -> Vec<Sock
     all.into_iter().map(|(_, address)| address).take(ADDRESSES_MAX).collect()
 }
 
-/// Connects to a server that the operator has named. A proxy resolves its name, and gets nothing
-/// without TLS.
-pub async fn connect(host: &str, port: u16, has_tls: bool) -> io::Result<TcpStream> {
-    if has_tls && let Some(proxy) = Proxy::of(host)? {
+/// Connects to a server that the operator has named. A proxy resolves its name.
+pub(crate) async fn connect(host: &str, port: u16, may_use_proxy: bool) -> io::Result<TcpStream> {
+    if may_use_proxy && let Some(proxy) = Proxy::of(host)? {
         return proxy.tunnel(host, port).await;
     }
     first_of(&addresses_to_try(lookup_host((host, port)).await?), NEXT_ADDRESS_DELAY, None).await
@@ -75,30 +71,6 @@ async fn first_of(
         })
     });
     Ok(select_ok(attempts).await?.0)
-}
-
-/// [`connect`] for hyper's pool of connections, with a timeout.
-#[derive(Clone, Copy)]
-pub struct Dialer(pub Duration);
-
-impl tower::Service<Uri> for Dialer {
-    type Response = TokioIo<TcpStream>;
-    type Error = io::Error;
-    type Future = BoxFuture<'static, io::Result<Self::Response>>;
-
-    fn poll_ready(&mut self, _: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Poll::Ready(Ok(()))
-    }
-
-    fn call(&mut self, uri: Uri) -> Self::Future {
-        let (timeout, has_tls) = (self.0, uri.scheme_str() == Some("https"));
-        let port = uri.port_u16().unwrap_or(if has_tls { 443 } else { 80 });
-        Box::pin(async move {
-            let host = uri.host().unwrap_or_default().trim_matches(['[', ']']);
-            let tcp = RealEnv.timeout(timeout, connect(host, port, has_tls)).await;
-            tcp.ok_or(io::ErrorKind::TimedOut)?.map(TokioIo::new)
-        })
-    }
 }
 
 #[cfg(test)]

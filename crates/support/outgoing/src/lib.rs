@@ -1,4 +1,4 @@
-//! Connections to the servers of others: issuers, XKS proxies, a root's KMS, backup stores, and the AWS
+//! The HTTPS client for the servers of others: issuers, XKS proxies, a root's KMS, backup stores, and the AWS
 //! port for a session.
 //!
 //! **Invariant:** a connection for checked addresses goes to one of them, also through a proxy.
@@ -6,19 +6,22 @@
 //! # Files
 //! * `trust.rs` decides which certificates are trusted.
 //! * `dial.rs` connects, and `proxy.rs` does so through the operator's HTTP proxy.
-//! * `exchange.rs` sends one request, and limits its response.
+//! * `route.rs` says where a client may connect, and `pool.rs` keeps its connections.
+//! * `client.rs` sends and repeats requests, and limits responses.
 
+mod client;
 mod dial;
-mod exchange;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod pool;
 mod proxy;
+mod route;
 mod trust;
 
-pub use dial::{
-    ADDRESSES_MAX, Dialer, NEXT_ADDRESS_DELAY, addresses_to_try, connect, connect_checked,
-};
-pub use exchange::{ExchangeError, exchange};
+pub use client::{Body, BodyError, Client, Reply, SendError, body, with_retries};
+pub use dial::{ADDRESSES_MAX, addresses_to_try, connect_checked};
+pub use pool::Limits;
 pub use proxy::{ProxyError, check_proxy};
+pub use route::{Dialed, Reach, Route, Server};
 pub use trust::{Trust, directory_authorities, host_authorities_file, is_untrusted, tls_error};

@@ -13,6 +13,7 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RemoteCall, RemoteKey, RemoteRoot, RootBinding, RootError, RootFuture, RootId};
+use keyward_outgoing::with_retries;
 use keyward_service::{NEEDS_HEADER, parse_needs};
 use keyward_state::RegionVersion;
 use keyward_terminal::Failure;
@@ -237,17 +238,9 @@ impl KmsKey {
             let head = keys.sign(head.header(NEEDS_HEADER, "?"), &self.region, &body)?;
             Ok::<_, RootError>((keys, self.endpoint.send(head, body.into()).await?))
         };
-        let exchange = async {
-            for pause in RETRY_PAUSES_MS {
-                match attempt().await? {
-                    (_, (head, body)) if passes(head.status.as_u16(), &body) => {
-                        RealEnv.sleep(Duration::from_millis(pause)).await
-                    }
-                    exchanged => return Ok(exchanged),
-                }
-            }
-            attempt().await
-        };
+        let exchange = with_retries(&RETRY_PAUSES_MS, attempt, |outcome| {
+            outcome.as_ref().is_ok_and(|(_, (head, body))| passes(head.status.as_u16(), body))
+        });
         let Some(exchanged) = RealEnv.timeout(self.timeout, exchange).await else {
             let seconds = self.timeout.as_secs();
             return Err(self.failed(&format!("no response within {seconds} s: check the network")));

@@ -12,17 +12,16 @@ use std::time::Duration;
 use base64::prelude::{BASE64_STANDARD, Engine};
 use bytes::Bytes;
 use http::header::{CONTENT_LENGTH, HOST, IF_NONE_MATCH};
+use http::uri::Authority;
 use http::{Method, StatusCode};
 use http_body::Frame;
-use http_body_util::combinators::BoxBody;
 use http_body_util::{BodyExt, StreamBody};
-use hyper::body::Incoming;
-use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
 use keyward_env::{Env, RealEnv};
 use keyward_model::describe;
-use keyward_outgoing::{Dialer, Trust, is_untrusted};
+use keyward_outgoing::{
+    Body, BodyError, Client, Limits, Reach, Reply, SendError, Server, Trust, is_untrusted,
+    with_retries,
+};
 use keyward_sigv4::{Query, Signer, canonical_query, encode_path, sha256_digits};
 use md5::{Digest, Md5};
 use ring::digest::{Context, SHA256};
@@ -33,8 +32,6 @@ use zeroize::Zeroizing;
 const PAUSES_MS: [u64; 3] = [200, 800, 2000];
 const PIECE_BYTES: u64 = 64 << 10;
 const ERROR_BYTES_MAX: u64 = 64 << 10;
-
-type Body = BoxBody<Bytes, io::Error>;
 
 pub(super) struct Credentials {
     pub(super) id: Zeroizing<String>,
@@ -48,7 +45,7 @@ pub(super) struct Endpoint {
     region: String,
     credentials: Credentials,
     timeout: Duration,
-    client: Client<HttpsConnector<Dialer>, Body>,
+    client: Client,
 }
 
 /// The content of a request. The store checks it against the hash.
@@ -140,11 +137,19 @@ impl Endpoint {
         roots: Trust,
         timeout: Duration,
     ) -> Self {
-        let tls = roots.tls().with_no_client_auth();
-        let https =
-            HttpsConnectorBuilder::new().with_tls_config(tls).https_or_http().enable_http1();
-        let client =
-            Client::builder(TokioExecutor::new()).build(https.wrap_connector(Dialer(timeout)));
+        let tls = scheme
+            .eq_ignore_ascii_case("https")
+            .then(|| Arc::new(roots.tls().with_no_client_auth()));
+        let authority = host.parse::<Authority>().ok();
+        let (name, port) = authority.as_ref().map_or((host, None), |it| (it.host(), it.port_u16()));
+        let port = port.unwrap_or(if tls.is_some() { 443 } else { 80 });
+        let server = Server {
+            host: name.trim_matches(['[', ']']).to_owned(),
+            port,
+            tls,
+            reach: Reach::Named,
+        };
+        let client = Client::new(server, Limits { buffer_bytes: 512 << 10, ..Limits::USUAL });
         let (url, host, region) =
             (format!("{scheme}://{host}"), host.to_owned(), region.to_owned());
         Self { url, host, region, credentials, timeout, client }
@@ -156,15 +161,12 @@ impl Endpoint {
         request: &Request<'_>,
         sink: Sink<'_>,
     ) -> Result<Vec<u8>, Error> {
-        for pause in PAUSES_MS {
-            match self.attempt(request, sink).await {
-                Err(error) if error.is_temporary() => {
-                    RealEnv.sleep(Duration::from_millis(pause)).await;
-                }
-                result => return result,
-            }
-        }
-        self.attempt(request, sink).await
+        with_retries(
+            &PAUSES_MS,
+            || self.attempt(request, sink),
+            |it| it.as_ref().is_err_and(Error::is_temporary),
+        )
+        .await
     }
 
     fn sign(&self, request: &Request<'_>, body: Body) -> Result<http::Request<Body>, http::Error> {
@@ -175,7 +177,7 @@ impl Endpoint {
         };
         let mut head = http::Request::builder()
             .method(&request.method)
-            .uri(format!("{}{path}{}{query}", self.url, if query.is_empty() { "" } else { "?" }))
+            .uri(format!("{path}{}{query}", if query.is_empty() { "" } else { "?" }))
             .header(HOST, &self.host)
             .header("x-amz-content-sha256", &*hash);
         let Credentials { id, secret, token } = &self.credentials;
@@ -204,8 +206,8 @@ impl Endpoint {
         let sent = Arc::new(AtomicU64::new(0));
         let body = request.upload.map_or_else(Body::default, |upload| upload.body(sent.clone()));
         let signed = self.sign(request, body).map_err(|e| Error::Invalid(e.to_string()))?;
-        let (mut response, mut seen) = (pin!(self.client.request(signed)), 0);
-        let response = loop {
+        let (mut response, mut seen) = (pin!(self.client.send(signed)), 0);
+        let mut reply = loop {
             if let Some(response) = RealEnv.timeout(self.timeout, &mut response).await {
                 break response.map_err(|error| Error::of_connection(&error))?;
             }
@@ -214,12 +216,21 @@ impl Endpoint {
                 return Err(self.timed_out());
             }
         };
-        let (status, body) = (response.status(), response.into_body());
-        if status.is_success() {
-            return self.receive(body, sink).await;
+        let status = reply.head.status;
+        let body = self
+            .receive(
+                &mut reply,
+                if status.is_success() { sink } else { Sink::Memory(ERROR_BYTES_MAX) },
+            )
+            .await;
+        // A store can reject an upload before it has all of it.
+        if status.is_success() || request.upload.is_none() {
+            reply.keep();
         }
-        let body = self.receive(body, Sink::Memory(ERROR_BYTES_MAX)).await.unwrap_or_default();
-        Err(Error::Rejected(status, self.rejection(&body)))
+        match status.is_success() {
+            true => body,
+            false => Err(Error::Rejected(status, self.rejection(&body.unwrap_or_default()))),
+        }
     }
 
     fn rejection(&self, body: &[u8]) -> Rejection {
@@ -235,23 +246,20 @@ impl Endpoint {
         text.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
     }
 
-    async fn receive(&self, mut body: Incoming, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
+    async fn receive(&self, reply: &mut Reply, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
         let (Sink::Memory(limit) | Sink::File(_, limit)) = sink;
         let (mut bytes, mut length) = (Vec::new(), 0);
         if let Sink::File(file, _) = sink {
             file.set_len(0).map_err(Error::Disk)?;
         }
-        while let Some(frame) =
-            RealEnv.timeout(self.timeout, body.frame()).await.ok_or_else(|| self.timed_out())?
+        while let Some(piece) = RealEnv
+            .timeout(self.timeout, reply.piece(limit))
+            .await
+            .ok_or_else(|| self.timed_out())??
         {
-            let frame = frame.map_err(|error| Error::Network(describe(&error)))?;
-            let Some(piece) = frame.data_ref() else { continue };
-            if length + piece.len() as u64 > limit {
-                return Err(Error::Invalid(format!("the response has more than {limit} bytes")));
-            }
             match sink {
-                Sink::Memory(_) => bytes.extend_from_slice(piece),
-                Sink::File(file, _) => file.write_all_at(piece, length).map_err(Error::Disk)?,
+                Sink::Memory(_) => bytes.extend_from_slice(&piece),
+                Sink::File(file, _) => file.write_all_at(&piece, length).map_err(Error::Disk)?,
             }
             length += piece.len() as u64;
         }
@@ -263,13 +271,20 @@ impl Endpoint {
     }
 }
 
+impl From<BodyError> for Error {
+    fn from(error: BodyError) -> Self {
+        match error {
+            BodyError::Broken(error) => Self::Network(describe(&error)),
+            BodyError::TooLong(_) => Self::Invalid(error.to_string()),
+        }
+    }
+}
+
 impl Error {
-    fn of_connection(error: &(dyn std::error::Error + 'static)) -> Self {
-        // The outermost error says only that the client has failed.
-        let text = describe(error.source().unwrap_or(error));
-        match is_untrusted(error) {
-            true => Self::Certificate(text),
-            false => Self::Network(text),
+    fn of_connection(error: &SendError) -> Self {
+        match error {
+            SendError::Open(error) if is_untrusted(error) => Self::Certificate(describe(error)),
+            error => Self::Network(describe(error)),
         }
     }
 

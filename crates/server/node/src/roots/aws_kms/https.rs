@@ -6,7 +6,6 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use http_body_util::Full;
 use hyper::body::Bytes;
 use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
 use hyper::http::{request, response};
@@ -15,12 +14,9 @@ use keyward_env::{Env, RealEnv};
 use keyward_hsm::RootError;
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
-use keyward_outgoing::{Trust, is_untrusted};
+use keyward_outgoing::{Body, Client, Limits, Reach, SendError, Server, Trust, is_untrusted};
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 /// The largest body of a response.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
@@ -78,37 +74,28 @@ impl Endpoint {
         // Not signed, since proxies change it.
         let agent = concat!("keyward-root/", env!("CARGO_PKG_VERSION"));
         head.headers.insert(USER_AGENT, HeaderValue::from_static(agent));
-        let sent = self.try_send(Request::from_parts(head, Full::new(body))).await;
+        let sent = self.try_send(Request::from_parts(head, keyward_outgoing::body(body))).await;
         sent.map_err(|why| RootError::Unavailable(format!("{self}: {why}")))
     }
 
-    async fn try_send(&self, request: Request<Full<Bytes>>) -> Result<Response, String> {
-        let unreachable = |error: String| {
-            format!("no connection ({error}): check the URL, and that the service runs")
-        };
-        if !self.has_tls {
-            return exchange(self.connect().await.map_err(unreachable)?, request).await;
-        }
+    async fn try_send(&self, request: Request<Body>) -> Result<Response, String> {
         let ca_file = self.ca_file.clone();
-        let config = RealEnv.blocking(move || tls_config(ca_file.as_deref())).await?;
-        let name = ServerName::try_from(self.host.clone()).map_err(|e| e.to_string())?;
-        let tcp = self.connect().await.map_err(unreachable)?;
-        let tls = TlsConnector::from(Arc::new(config)).connect(name, tcp).await.map_err(
-            |error| match is_untrusted(&error) {
-                true => format!(
-                    "its certificate is not trusted: set ca_file to its authority, and use a name \
-                     that it has ({error})"
-                ),
-                false => unreachable(error.to_string()),
-            },
-        )?;
-        exchange(tls, request).await
-    }
-
-    async fn connect(&self) -> Result<TcpStream, String> {
-        keyward_outgoing::connect(&self.host, self.port, self.has_tls)
-            .await
-            .map_err(|e| e.to_string())
+        let tls = match self.has_tls {
+            true => Some(Arc::new(RealEnv.blocking(move || tls_config(ca_file.as_deref())).await?)),
+            false => None,
+        };
+        let server = Server { host: self.host.clone(), port: self.port, tls, reach: Reach::Named };
+        let sent = Client::new(server, Limits::USUAL).send(request).await;
+        let mut reply = sent.map_err(|error| match error {
+            SendError::Open(error) if is_untrusted(&error) => format!(
+                "its certificate is not trusted: set ca_file to its authority, and use a name \
+                 that it has ({error})"
+            ),
+            SendError::Http(error) => invalid(&error),
+            error => format!("no connection ({error}): check the URL, and that the service runs"),
+        })?;
+        let body = reply.bytes(RESPONSE_BYTES_MAX).await.map_err(|error| invalid(&error))?;
+        Ok((reply.head, body.into()))
     }
 }
 
@@ -118,13 +105,8 @@ impl fmt::Display for Endpoint {
     }
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Full<Bytes>>,
-) -> Result<Response, String> {
-    keyward_outgoing::exchange(stream, request, |_| Some(RESPONSE_BYTES_MAX)).await.map_err(
-        |error| format!("no valid response ({}): check the URL, and the service", describe(&error)),
-    )
+fn invalid(error: &(dyn std::error::Error + 'static)) -> String {
+    format!("no valid response ({}): check the URL, and the service", describe(error))
 }
 
 #[cfg(test)]
