@@ -1,10 +1,12 @@
-//! Reports as files. A page needs no script and no other file, and has the colours of the web console.
+//! Reports as files. A page needs no script and no other file, and has the look of the web console.
 //!
 //! # Files
 //! * `page.rs`: the frame of a page, and its tables. `assets/` has the styles.
+//! * `figure.rs`: draws every chart, also those of the console.
 //! * `plot.rs`: line charts. `plot/timeline.rs`: calls as bars over time.
 //! * `junit.rs`: results for CI systems.
 
+pub mod figure;
 pub mod junit;
 mod page;
 pub mod plot;

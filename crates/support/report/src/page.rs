@@ -3,6 +3,7 @@
 use std::fmt::Write;
 
 use crate::PALETTE;
+use crate::figure::STYLE as FIGURES;
 use crate::plot::escape_html;
 
 const STYLE: &str = include_str!("../assets/report.css");
@@ -14,7 +15,7 @@ pub fn html_page(title: &str, body: &str) -> String {
     format!(
         "<!DOCTYPE html>\n<html lang=\"en\"><head><meta charset=\"utf-8\"><meta name=\"viewport\" content=\"width=device-width,initial-scale=1\">\
          <meta http-equiv=\"Content-Security-Policy\" content=\"default-src 'none'; style-src 'unsafe-inline'\">\
-         <title>{title}</title><style>{PALETTE}{STYLE}</style></head><body><h1>{title}</h1>{body}</body></html>\n"
+         <title>{title}</title><style>{PALETTE}{FIGURES}{STYLE}</style></head><body><h1>{title}</h1>{body}</body></html>\n"
     )
 }
 

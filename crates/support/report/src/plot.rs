@@ -2,16 +2,15 @@
 
 mod timeline;
 
-use std::fmt::Write;
+use maud::{Markup, html};
+
+use crate::figure::{Colour, Figure, HEIGHT, course, round_step};
 
 pub use timeline::{Bar, timeline};
 
-const WIDTH: f64 = 960.0;
-const HEIGHT: f64 = 280.0;
-const LEFT: f64 = 72.0;
-const RIGHT: f64 = 16.0;
-const TOP: f64 = 12.0;
-const BOTTOM: f64 = 40.0;
+const WIDTH: f64 = 1000.0;
+const COLOURS: [Colour; 6] =
+    [Colour::Second, Colour::Main, Colour::Warning, Colour::Bad, Colour::Third, Colour::Muted];
 /// The most points of a line. Longer lines are reduced to the extremes of each part.
 const POINTS_MAX: usize = 1000;
 
@@ -54,7 +53,7 @@ pub struct Chart<'a> {
     pub y_name: &'a str,
     /// The horizontal scale.
     pub x: Scale,
-    /// The vertical scale.
+    /// The vertical scale, linear or logarithmic.
     pub y: Scale,
     /// The lines. Their order determines their colours.
     pub lines: Vec<Line>,
@@ -87,6 +86,28 @@ impl Axis {
         Self { scale, low, high, from, to }
     }
 
+    /// Extends a linear axis to its next tick.
+    fn rounded(mut self) -> Self {
+        if self.scale == Scale::Linear {
+            let step = round_step(self.high / 8.0);
+            self.high = (self.high / step).ceil() * step;
+        }
+        self
+    }
+
+    /// Returns the style that puts a label at a value of a horizontal axis.
+    fn place(&self, value: f64) -> String {
+        format!("left:{:.1}%", 100.0 * self.position(value) / WIDTH)
+    }
+
+    fn labels(&self) -> Markup {
+        html! {
+            @for (index, (at, text)) in self.ticks().into_iter().enumerate() {
+                span.tick.minor[index % 2 == 1] style=(self.place(at)) { (text) }
+            }
+        }
+    }
+
     fn position(&self, value: f64) -> f64 {
         let (value, low, high) = match self.scale {
             Scale::Linear => (value, self.low, self.high),
@@ -101,8 +122,8 @@ impl Axis {
     fn ticks(&self) -> Vec<(f64, String)> {
         match self.scale {
             Scale::Linear => {
-                let step = step(self.high / 8.0);
-                let count = (self.high / step).floor() as usize;
+                let step = round_step(self.high / 8.0);
+                let count = (self.high / step + 1e-9).floor() as usize;
                 (0..=count)
                     .map(|tick| tick as f64 * step)
                     .map(|at| (at, format_number(at)))
@@ -136,22 +157,6 @@ impl Axis {
 /// Returns the number of nines of a fraction: 1 for 0.9, and 3 for 0.999.
 fn nines(fraction: f64) -> f64 {
     -(1.0 - fraction).max(1e-9).log10()
-}
-
-/// Returns the smallest round number that is at least `min`: 1, 2 or 5 times a power of ten.
-fn step(min: f64) -> f64 {
-    let power = 10f64.powf(min.log10().floor());
-    let leading = min / power;
-    power
-        * if leading <= 1.0 {
-            1.0
-        } else if leading <= 2.0 {
-            2.0
-        } else if leading <= 5.0 {
-            5.0
-        } else {
-            10.0
-        }
 }
 
 /// Formats a number for people.
@@ -232,103 +237,37 @@ impl Chart<'_> {
     #[must_use]
     pub fn svg_marked(&self, marks: &[(f64, String)]) -> String {
         let all = || self.lines.iter().flat_map(|line| &line.points);
-        let x = Axis::new(self.x, all().map(|point| point.0), LEFT, WIDTH - RIGHT);
-        let y = Axis::new(self.y, all().map(|point| point.1), HEIGHT - BOTTOM, TOP);
-        let mut svg = format!(
-            "<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" role=\"img\" aria-label=\"{} by {}\">",
-            escape_html(self.y_name),
-            escape_html(self.x_name)
-        );
-        self.grid(&mut svg, &x, &y);
-        for (number, line) in self.lines.iter().enumerate() {
-            draw(&mut svg, line, number, &x, &y);
-        }
-        for (at, name) in marks {
-            let (position, bottom) = (x.position(*at), HEIGHT - BOTTOM);
-            let _ = write!(
-                svg,
-                "<line class=\"mark\" x1=\"{position:.1}\" x2=\"{position:.1}\" y1=\"{TOP}\" y2=\"{bottom}\"/>\
-                 <text class=\"tick\" x=\"{:.1}\" y=\"{:.1}\">{}</text>",
-                position + 3.0,
-                TOP + 10.0,
-                escape_html(name)
-            );
-        }
-        svg.push_str("</svg>");
-        let legend = self.lines.iter().enumerate().map(|(number, line)| {
-            let dashed = if line.dashed { " dashed" } else { "" };
-            format!(
-                "<span class=\"key\"><i class=\"c{}{dashed}\"></i>{}</span>",
-                number % 6,
-                escape_html(&line.name)
-            )
-        });
-        format!("<div class=\"legend\">{}</div>{svg}", legend.collect::<String>())
+        let x = Axis::new(self.x, all().map(|point| point.0), 0.0, WIDTH);
+        let y = Axis::new(self.y, all().map(|point| point.1), HEIGHT, 0.0).rounded();
+        let place = |(at, value): (f64, f64)| {
+            let is_visible =
+                at.is_finite() && value.is_finite() && (y.scale != Scale::Log || value > 0.0);
+            is_visible.then(|| (x.position(at), y.position(value)))
+        };
+        let lines = || self.lines.iter().zip(COLOURS.into_iter().cycle().map(Colour::class));
+        let figure = Figure {
+            title: &format!("{} by {}", self.y_name, self.x_name),
+            legend: html! {
+                li { strong { (self.y_name) } }
+                @for (line, ink) in lines() { li { span.swatch.(ink).dashed[line.dashed] {} (line.name) } }
+            },
+            scale: y.ticks().into_iter().map(|(_, text)| text).collect(),
+            width: WIDTH,
+            marks: html! {
+                @for (line, ink) in lines() {
+                    @let path = course(downsample(&line.points).into_iter().map(place));
+                    path.line.(ink).dashed[line.dashed] d=(path) { title { (line.name) } }
+                }
+                @for (at, _) in marks { path.mark d=(format!("M{:.1} 0V{HEIGHT}", x.position(*at))) {} }
+            },
+            labels: html! {
+                (x.labels())
+                @for (at, name) in marks { span.note style=(x.place(*at)) { (name) } }
+            },
+            below: html! { figcaption { (self.x_name) } },
+        };
+        figure.draw().into_string()
     }
-
-    fn grid(&self, svg: &mut String, x: &Axis, y: &Axis) {
-        let (right, bottom) = (WIDTH - RIGHT, HEIGHT - BOTTOM);
-        for (at, text) in y.ticks() {
-            let position = y.position(at);
-            let _ = write!(
-                svg,
-                "<line class=\"grid\" x1=\"{LEFT}\" x2=\"{right}\" y1=\"{position:.1}\" y2=\"{position:.1}\"/>"
-            );
-            let _ = write!(
-                svg,
-                "<text class=\"tick\" x=\"{}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
-                LEFT - 8.0,
-                position + 4.0
-            );
-        }
-        for (at, text) in x.ticks() {
-            let position = x.position(at);
-            let _ = write!(
-                svg,
-                "<line class=\"grid\" x1=\"{position:.1}\" x2=\"{position:.1}\" y1=\"{TOP}\" y2=\"{bottom}\"/>"
-            );
-            let _ = write!(
-                svg,
-                "<text class=\"tick\" x=\"{position:.1}\" y=\"{:.1}\" text-anchor=\"middle\">{text}</text>",
-                bottom + 16.0
-            );
-        }
-        let middle = f64::midpoint(LEFT, right);
-        let _ = write!(
-            svg,
-            "<text class=\"name\" x=\"{middle}\" y=\"{}\" text-anchor=\"middle\">{}</text>",
-            HEIGHT - 4.0,
-            escape_html(self.x_name)
-        );
-        let height = f64::midpoint(TOP, bottom);
-        let _ = write!(
-            svg,
-            "<text class=\"name\" transform=\"translate(14 {height}) rotate(-90)\" text-anchor=\"middle\">{}</text>",
-            escape_html(self.y_name)
-        );
-    }
-}
-
-fn draw(svg: &mut String, line: &Line, number: usize, x: &Axis, y: &Axis) {
-    let mut path = String::new();
-    let mut pen_is_down = false;
-    let is_visible = |point: &(f64, f64)| {
-        point.0.is_finite() && point.1.is_finite() && (y.scale != Scale::Log || point.1 > 0.0)
-    };
-    for point in downsample(&line.points) {
-        if is_visible(&point) {
-            let step = if pen_is_down { 'L' } else { 'M' };
-            let _ = write!(path, "{step}{:.1} {:.1}", x.position(point.0), y.position(point.1));
-        }
-        pen_is_down = is_visible(&point);
-    }
-    let dashed = if line.dashed { " dashed" } else { "" };
-    let name = escape_html(&line.name);
-    let _ = write!(
-        svg,
-        "<path class=\"line c{}{dashed}\" d=\"{path}\"><title>{name}</title></path>",
-        number % 6
-    );
 }
 
 #[cfg(test)]
@@ -350,6 +289,17 @@ mod tests {
         assert!((log.position(1.0) - 100.0).abs() < 1e-6);
         let nines = Axis::new(Scale::Nines, [0.0, 0.999].into_iter(), 0.0, 300.0);
         assert!((nines.position(0.99) - 200.0).abs() < 1e-6);
+    }
+
+    /// A figure spaces its rules evenly, so any other end would mislabel the values.
+    #[test]
+    fn a_vertical_axis_ends_at_its_last_tick() {
+        for high in (-3000..9000).map(|power| 10_f64.powf(f64::from(power) / 1000.0)) {
+            for scale in [Scale::Linear, Scale::Log] {
+                let axis = Axis::new(scale, [high].into_iter(), HEIGHT, 0.0).rounded();
+                assert!(axis.position(axis.ticks().last().unwrap().0) < 1e-6, "{high}");
+            }
+        }
     }
 
     #[test]

@@ -10,14 +10,14 @@ const STYLES: &str = concat!(
     include_str!("../assets/theme.css"),
     include_str!("../assets/layout.css"),
     include_str!("../assets/parts.css"),
-    include_str!("../assets/charts.css"),
     include_str!("../assets/overview.css"),
     include_str!("../assets/keys.css"),
     include_str!("../assets/policy.css"),
     include_str!("../assets/audit.css"),
     include_str!("../assets/explanation.css")
 );
-static ALL_STYLES: LazyLock<String> = LazyLock::new(|| [keyward_report::PALETTE, STYLES].concat());
+static ALL_STYLES: LazyLock<String> =
+    LazyLock::new(|| [keyward_report::PALETTE, STYLES, keyward_report::figure::STYLE].concat());
 
 pub(crate) fn find(path: &str) -> Option<Response<Bytes>> {
     let (kind, text) = match path {

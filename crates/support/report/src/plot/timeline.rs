@@ -2,11 +2,12 @@
 
 use std::ops::Range;
 
-use super::{Axis, Scale, WIDTH, escape_html};
+use maud::html;
 
-const LEFT: f64 = 110.0;
-const RIGHT: f64 = WIDTH - 30.0;
-const LANE_HEIGHT: usize = 30;
+use super::{Axis, Scale, WIDTH};
+use crate::figure::{Colour, Figure, HEIGHT};
+
+const BAR_HEIGHT: f64 = 7.0;
 
 /// A call. A success is above the line of its lane, and a failure below.
 #[allow(missing_docs)]
@@ -26,36 +27,27 @@ pub fn timeline<'a>(
     bars: impl Iterator<Item = Bar<'a>>,
 ) -> String {
     let seconds = |ms: i64| (ms - shown.start) as f64 / 1000.0;
-    let axis = Axis::new(Scale::Linear, [seconds(shown.end)].into_iter(), LEFT, RIGHT);
-    let span = |time: &Range<i64>| {
-        let [left, right] = [time.start, time.end].map(|ms| axis.position(seconds(ms)));
-        format!("x='{left:.1}' width='{:.1}'", (right - left).max(1.5))
+    let axis = Axis::new(Scale::Linear, [seconds(shown.end)].into_iter(), 0.0, WIDTH);
+    let left = |ms| axis.position(seconds(ms)).round();
+    let width = |time: &Range<i64>| (left(time.end) - left(time.start)).max(1.5);
+    let line = |lane: usize| HEIGHT * (lane + 1) as f64 / (lanes.len() + 1) as f64;
+    let figure = Figure {
+        title,
+        legend: html! { li { (Colour::Main.swatch()) "succeeded" } li { (Colour::Bad.swatch()) "failed" } },
+        scale: [&[""], lanes, &[""]].concat().into_iter().rev().map(str::to_owned).collect(),
+        width: WIDTH,
+        marks: html! {
+            rect.(Colour::Warning.class()) x=(left(shaded.start)) width=(width(&shaded)) height=(HEIGHT) opacity=".2" {}
+            @for bar in bars {
+                @let (offset, colour) = if bar.succeeded { (-BAR_HEIGHT, Colour::Main) } else { (0.0, Colour::Bad) };
+                rect.(colour.class()) x=(left(bar.during.start)) width=(width(&bar.during))
+                    y=(line(bar.lane) + offset) height=(BAR_HEIGHT) {
+                    title { (bar.name) ", " (bar.during.end - bar.during.start) " ms" }
+                }
+            }
+        },
+        labels: axis.labels(),
+        below: html! { figcaption { "seconds" } },
     };
-    let line = |lane: usize| lane * LANE_HEIGHT + LANE_HEIGHT / 2;
-    let (title, height) = (escape_html(title), lanes.len() * LANE_HEIGHT);
-    let mut svg = format!(
-        "<h2>{title}</h2><svg viewBox='0 0 {WIDTH} {}' role='img' aria-label='{title}'>",
-        height + 22
-    );
-    svg += &format!("<rect {} height='{height}' fill='var(--c2)' opacity='.15'/>", span(&shaded));
-    for (lane, name) in lanes.iter().enumerate() {
-        svg += &format!("<path class='grid' d='M{LEFT} {}H{RIGHT}'/>", line(lane));
-        svg += &format!("<text class='name' y='{}'>{}</text>", line(lane) + 4, escape_html(name));
-    }
-    for (at, text) in axis.ticks() {
-        let (x, y) = (axis.position(at), height + 16);
-        svg +=
-            &format!("<text class='tick' text-anchor='middle' x='{x:.1}' y='{y}'>{text} s</text>");
-    }
-    for Bar { lane, name, during, succeeded } in bars {
-        let (y, colour) =
-            if succeeded { (line(lane) - 11, "good") } else { (line(lane) + 1, "bad") };
-        svg += &format!("<rect {} y='{y}' height='10' fill='var(--{colour})'>", span(&during));
-        svg += &format!(
-            "<title>{}, {} ms</title></rect>",
-            escape_html(name),
-            during.end - during.start
-        );
-    }
-    svg + "</svg>"
+    html! { h2 { (title) } (figure.draw()) }.into_string()
 }

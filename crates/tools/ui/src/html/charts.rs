@@ -1,12 +1,11 @@
-//! Charts. Only the marks are SVG, which stretches. Labels are HTML, so they keep their size.
-//! `assets/charts.css` has the styles.
+//! Usage over time, as figures with tooltips and a table. A slot is one unit wide.
 
+pub(crate) use keyward_report::figure::Colour;
+use keyward_report::figure::{Figure, HEIGHT, course, round_step};
 use maud::{Markup, html};
 
 use super::{dollars, number, table};
 
-/// The height of a plot, in the units of its SVG. A slot is one unit wide.
-const HEIGHT: f64 = 100.0;
 /// The least height of a bar that is not zero. One denial among a million calls stays visible.
 const BAR_MIN: f64 = 1.2;
 /// The most labels below a plot. A narrow plot shows every second one.
@@ -17,15 +16,6 @@ pub(crate) enum Unit {
     Count,
     PerSecond,
     Dollars,
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Colour {
-    Main,
-    Second,
-    Bad,
-    Warning,
-    Muted,
 }
 
 /// A period on the horizontal axis.
@@ -82,10 +72,7 @@ impl Unit {
     fn axis(self, highest: f64) -> Vec<f64> {
         let least = if self == Self::Dollars { 1e-6 } else { 1.0 };
         let highest = if highest > 0.0 { highest.max(least) } else { 1.0 };
-        let rough = (highest / 4.0).max(least);
-        let power = 10_f64.powf(rough.log10().floor());
-        let steps = [1.0, 2.0, 5.0].map(|factor| factor * power);
-        let step = steps.into_iter().find(|step| *step >= rough).unwrap_or(10.0 * power);
+        let step = round_step((highest / 4.0).max(least));
         (0..=(highest / step).ceil() as u32).map(|index| f64::from(index) * step).collect()
     }
 }
@@ -95,22 +82,6 @@ fn small_dollars(amount: f64) -> String {
     let decimals = (1.0 - amount.log10().floor()).min(6.0) as usize;
     let text = format!("{amount:.decimals$}");
     format!("${:0<4}", text.trim_end_matches('0'))
-}
-
-impl Colour {
-    fn class(self) -> &'static str {
-        match self {
-            Self::Main => "ink-main",
-            Self::Second => "ink-second",
-            Self::Bad => "ink-bad",
-            Self::Warning => "ink-warning",
-            Self::Muted => "ink-muted",
-        }
-    }
-
-    fn swatch(self) -> Markup {
-        html! { span.swatch.(self.class()) aria-hidden="true" {} }
-    }
 }
 
 impl Series {
@@ -158,19 +129,16 @@ impl Chart<'_> {
         let axis = self.unit.axis(self.series.iter().flat_map(Series::known).fold(limit, f64::max));
         let top = axis.last().copied().unwrap_or(1.0);
         let level = |value: f64| HEIGHT - value / top * HEIGHT;
-        let course = |series: &Series| -> String {
-            let point = |slot: usize| {
-                let y = level(series.at(slot)?);
-                let goes_on = slot.checked_sub(1).and_then(|before| series.at(before)).is_some();
-                let start = if goes_on { "L" } else { "M" };
-                Some(format!("{start}{slot}.5 {y:.2}h0"))
-            };
-            (0..self.slots.len()).filter_map(point).collect()
+        let line = |series: &Series| {
+            course(
+                (0..self.slots.len())
+                    .map(|slot| Some((slot as f64 + 0.5, level(series.at(slot)?)))),
+            )
         };
         let marks = html! {
             path.limit d=(format!("M0 {:.2}H{}", level(limit), self.slots.len())) {}
             @for series in self.series.iter().rev() {
-                path.course.(series.colour.class()) d=(course(series)) {}
+                path.line.(series.colour.class()) d=(line(series)) {}
             }
         };
         let legend = html! {
@@ -192,29 +160,20 @@ impl Chart<'_> {
     fn frame(&self, axis: &[f64], legend: Markup, marks: Markup) -> Markup {
         let count = self.slots.len();
         let stride = count.div_ceil(TICKS_MAX).max(1);
-        html! {
-            figure.chart {
-                ul.legend { (legend) }
-                div.plot role="img" aria-label=(self.title) {
-                    div.scale { @for value in axis.iter().rev() { span { (self.unit.short(*value)) } } }
-                    div.area {
-                        div.rules { @for _ in axis { span {} } }
-                        svg viewBox=(format!("0 0 {count} {HEIGHT}")) preserveAspectRatio="none" {
-                            (marks)
-                        }
-                        div.slots { @for (index, slot) in self.slots.iter().enumerate() {
-                            div.slot.late[index >= count / 2] {
-                                @if index % stride == stride / 2 {
-                                    span.tick.minor[index / stride % 2 == 1] { (slot.short) }
-                                }
-                                (self.tooltip(index, slot))
-                            }
-                        } }
+        let labels = html! {
+            @for (index, slot) in self.slots.iter().enumerate() {
+                div.slot.late[index >= count / 2] {
+                    @if index % stride == stride / 2 {
+                        span.tick.minor[index / stride % 2 == 1] { (slot.short) }
                     }
+                    (self.tooltip(index, slot))
                 }
-                details { summary { "Show as a table" } (self.table()) }
             }
-        }
+        };
+        let scale = axis.iter().map(|value| self.unit.short(*value)).collect();
+        let below = html! { details { summary { "Show as a table" } (self.table()) } };
+        Figure { title: self.title, legend, scale, width: count as f64, marks, labels, below }
+            .draw()
     }
 
     fn tooltip(&self, index: usize, slot: &Slot) -> Markup {
