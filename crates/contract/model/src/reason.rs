@@ -78,4 +78,14 @@ reasons! {
     InvalidShare,
     /// The node cannot write its audit trail.
     CannotRecord,
+    /// The node is the leader, and must transfer leadership first.
+    IsLeader,
+    /// The invitation has expired, or the Region does not know it.
+    InvitationEnded,
+    /// The clock of a new node is too far from the Region's.
+    ClockOffset,
+    /// The node would have no root left.
+    LastRoot,
+    /// A member does not respond, or cannot run the new Region version.
+    MemberNotReady,
 }

@@ -1,10 +1,10 @@
 //! The one module that reads Keyward's own sentences.
 //!
-//! Audit records, the stored form of errors, the client's `CallError` and nodes before 0.18.0 have only
+//! Audit records, saved reports, the stored form of errors, the client's `CallError` and nodes before 0.18.0 have only
 //! texts. So the words here are a format: add to them, and never change them. No permission depends on a result.
 
-use crate::Reason;
 use crate::ground::{Ground, Label, Part};
+use crate::{NodeId, Reason};
 
 /// Returns the id that follows the last `label` in a message.
 fn id_after<'a>(message: &'a str, label: &str) -> Option<&'a str> {
@@ -19,6 +19,13 @@ pub fn reason<'a>(code: &str, message: &'a str) -> (Reason, Option<&'a str>) {
     let (begins, has, ends) =
         (|it| message.starts_with(it), |it| message.contains(it), |it| message.ends_with(it));
     let reason = match code.strip_suffix("Exception").unwrap_or(code) {
+        "AccessDenied"
+            if begins("this Region does not know the invitation")
+                || begins("the invitation has expired")
+                || begins("this invitation has ended") =>
+        {
+            R::InvitationEnded
+        }
         "AccessDenied" => {
             let labels = [
                 (R::ApprovalDenied, " has denied approval id "),
@@ -47,6 +54,10 @@ pub fn reason<'a>(code: &str, message: &'a str) -> (Reason, Option<&'a str>) {
         "KMSInvalidState" if has("pending import") => R::PendingImport,
         "KMSInvalidState" if has("invalid share") => R::InvalidShare,
         "KMSInvalidState" if ends(" is unavailable.") => R::StoreDisconnected,
+        "KMSInvalidState" if begins("the leader cannot remove itself") => R::IsLeader,
+        "KMSInvalidState" if has(" s off the Region's clocks") => R::ClockOffset,
+        "KMSInvalidState" if has(" is the last root of node ") => R::LastRoot,
+        "KMSInvalidState" if has(" needs every member, ") => R::MemberNotReady,
         "DependencyTimeout" if has("this node cannot write its audit trail") => R::CannotRecord,
         "MalformedPolicyDocument" if has("will not allow you to update the key policy") => {
             R::LocksOut
@@ -75,6 +86,51 @@ pub fn concerns_certificate(message: &str) -> bool {
 #[must_use]
 pub fn is_wrong_response(message: &str) -> bool {
     message.contains("wrong response")
+}
+
+/// Returns a short reason for a `CallError` without a response.
+#[must_use]
+pub fn failure_reason(message: &str) -> String {
+    let patterns = [
+        ("the call timed out", "timeout"),
+        ("Timeout expired", "timeout"),
+        ("connect error", "no connection"),
+        ("Connection refused", "no connection"),
+        ("closed the stream", "the stream ended"),
+        ("the stream", "the stream broke"),
+        ("closed", "the connection was lost"),
+        ("reset", "the connection was lost"),
+        ("roken pipe", "the connection was lost"),
+        ("h2 protocol error", "the connection was lost"),
+    ];
+    match patterns.iter().find(|(pattern, _)| message.contains(pattern)) {
+        Some((_, reason)) => (*reason).to_owned(),
+        // Omits the endpoint, so that the failures of all nodes are counted together.
+        None => message
+            .split_once(": ")
+            .map_or(message, |(_, reason)| reason)
+            .chars()
+            .take(120)
+            .collect(),
+    }
+}
+
+/// Returns whether a message from a node already names it.
+#[must_use]
+pub fn names_node(message: &str, node: NodeId) -> bool {
+    message.contains(&format!("node {node} "))
+}
+
+/// Returns the node whose stored reason for taking no part is a suspension.
+#[must_use]
+pub fn suspended_node(exclusion: &str) -> Option<NodeId> {
+    exclusion.strip_prefix("node ")?.split_once(" was given up when the Region ")?.0.parse().ok()
+}
+
+/// Returns the rates in the pace of a saved benchmark, if its loop was open.
+#[must_use]
+pub fn open_loop_rates(pace: &str) -> Option<&str> {
+    Some(pace.strip_prefix("open loop, ")?.split_once(" calls")?.0)
 }
 
 /// What a recorded denial names as its cause.

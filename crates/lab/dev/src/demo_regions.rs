@@ -86,7 +86,7 @@ impl RegionLossDemo {
         let mut lines = BufReader::new(out).lines();
         loop {
             match lines.next_line().await {
-                Ok(Some(line)) if line.contains("are up and linked") => break,
+                Ok(Some(line)) if line.contains(crate::REGIONS_READY) => break,
                 Ok(Some(_)) => {}
                 _ => return Err(failed("dev up --regions", "it exited; its errors are above")),
             }

@@ -59,6 +59,9 @@ pub use proxy::{LinkCondition, forward_link};
 pub use region::{DevRegion, DevRegionConfig, http_get};
 pub use regions::{DevRegions, REGIONS_MAX};
 
+/// What `dev up --regions` prints once it is ready. The processes that start it wait for this mark.
+pub const REGIONS_READY: &str = "Regions are up and linked";
+
 /// The maximum number of nodes of a development Region.
 const NODES_MAX: u16 = 9;
 /// How long a Region may take for a step of its start, even on a busy machine.

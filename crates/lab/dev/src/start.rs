@@ -8,6 +8,7 @@ use keyward_commands::{add_region, peer_bundle, regions_status};
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::Failure;
 
+use crate::REGIONS_READY;
 use crate::directory::Claim;
 use crate::node::EmulationArgs;
 use crate::publish::Published;
@@ -151,7 +152,7 @@ impl Start {
         let data = self.directory.display();
         let first = &self.config.regions[0];
         let mut text = format!(
-            "{} Regions are up and linked: {} node(s) each, ready in {took:.1} s\n",
+            "{} {REGIONS_READY}: {} node(s) each, ready in {took:.1} s\n",
             self.config.regions.len(),
             self.config.nodes
         );

@@ -94,7 +94,7 @@ impl DevProcess {
         let mut lines = BufReader::new(stdout).lines();
         let ready = async {
             while let Ok(Some(line)) = lines.next_line().await {
-                if line.contains("up and linked") {
+                if line.contains(keyward_dev::REGIONS_READY) {
                     return true;
                 }
             }

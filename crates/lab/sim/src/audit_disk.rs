@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_audit::ReadError;
 use keyward_audit::testing::{DiskFaults, FaultyFiles};
 use keyward_audit::{
     ChainHash, CommittedHeads, Files, Filter, MappedFile, SegmentFile, Trail, TrailConfig,
@@ -183,18 +184,18 @@ impl AuditDisk {
 
     /// Reads the whole trail through the shipped reader, after repairing the disk. Calls `line` for
     /// every record, and returns all damage.
-    pub fn read(&self, mut line: impl FnMut(&str)) -> Vec<String> {
+    pub fn read(&self, mut line: impl FnMut(&str)) -> Vec<ReadError> {
         self.files.set_faults(|faults| *faults = DiskFaults::default());
         let files = Arc::new(self.files.clone());
         let reader = match keyward_audit::read(files, Path::new(DIRECTORY), Filter::default()) {
             Ok(reader) => reader,
-            Err(error) => return vec![error.to_string()],
+            Err(error) => return vec![error],
         };
         let mut damage = Vec::new();
         for entry in reader {
             match entry {
                 Ok(entry) => line(&entry.line),
-                Err(error) => damage.push(error.to_string()),
+                Err(error) => damage.push(error),
             }
         }
         damage

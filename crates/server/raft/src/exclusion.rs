@@ -4,6 +4,7 @@ use std::fmt;
 use std::io;
 
 use keyward_model::NodeId;
+use keyward_model::stored_texts;
 use keyward_state::{Batch, Store, Table};
 
 use crate::log_store::{EXCLUSION, read_node_record};
@@ -22,11 +23,7 @@ impl Exclusion {
     /// Reads the stored form, which is the text of [`fmt::Display`]. The text of a suspension has
     /// begun with the same words in every release, so they are part of the format.
     pub(crate) fn from_stored(text: String) -> Self {
-        let suspended = text
-            .strip_prefix("node ")
-            .and_then(|rest| rest.split_once(" was given up when the Region "))
-            .and_then(|(node, _)| node.parse().ok());
-        suspended.map_or(Self::Rejected(text), Self::Suspended)
+        stored_texts::suspended_node(&text).map_or(Self::Rejected(text), Self::Suspended)
     }
 
     /// Returns the exclusion that the log store of a stopped node has.

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use hdrhistogram::Histogram;
 use keyward_client::CallError;
+use keyward_model::stored_texts::failure_reason;
 use parking_lot::Mutex;
 
 use crate::mix::Operation;
@@ -104,32 +105,6 @@ fn increment<K: Ord>(counts: &mut BTreeMap<K, u64>, reason: K) {
         *counts.entry(reason).or_default() += 1;
     } else if let Some(mut last) = counts.last_entry() {
         *last.get_mut() += 1;
-    }
-}
-
-/// Returns a short reason for a call without a response.
-fn failure_reason(message: &str) -> String {
-    let patterns = [
-        ("the call timed out", "timeout"),
-        ("Timeout expired", "timeout"),
-        ("connect error", "no connection"),
-        ("Connection refused", "no connection"),
-        ("closed the stream", "the stream ended"),
-        ("the stream", "the stream broke"),
-        ("closed", "the connection was lost"),
-        ("reset", "the connection was lost"),
-        ("roken pipe", "the connection was lost"),
-        ("h2 protocol error", "the connection was lost"),
-    ];
-    match patterns.iter().find(|(pattern, _)| message.contains(pattern)) {
-        Some((_, reason)) => (*reason).to_owned(),
-        // Omits the endpoint, so that the failures of all nodes are counted together.
-        None => message
-            .split_once(": ")
-            .map_or(message, |(_, reason)| reason)
-            .chars()
-            .take(120)
-            .collect(),
     }
 }
 

@@ -91,14 +91,22 @@ impl Cluster {
         F: FnOnce(Arc<Kms<SimEnv>>) -> Fut + Send + 'static,
         Fut: Future<Output = Result<T, KmsError>> + Send + 'static,
     {
-        let running = self.running(index).ok_or("the node is down")?;
+        self.try_operate(index, call).await.map_err(|error| format!("{error:?}"))
+    }
+
+    /// Like [`Self::operate`], for a caller that acts on the error.
+    pub async fn try_operate<T, F, Fut>(&self, index: usize, call: F) -> Result<T, KmsError>
+    where
+        T: Send + 'static,
+        F: FnOnce(Arc<Kms<SimEnv>>) -> Fut + Send + 'static,
+        Fut: Future<Output = Result<T, KmsError>> + Send + 'static,
+    {
+        let running =
+            self.running(index).ok_or_else(|| KmsError::unknown_outcome("the node is down"))?;
         let kms = running.kms;
         let done: Result<_, JoinError> =
             self.world.spawn_in(running.process, async move { call(kms).await }).await;
-        match done {
-            Ok(result) => result.map_err(|e| format!("{e:?}")),
-            Err(error) => Err(error.to_string()),
-        }
+        done.map_err(|error| KmsError::unknown_outcome(error.to_string()))?
     }
 
     /// Returns the keys whose deletion waits for a decision, as node `index` reports them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::signing_request;
-use keyward_model::{KmsError, NodeId};
+use keyward_model::{ErrorCode, KmsError, NodeId, Reason};
 use keyward_service::Kms;
 use keyward_state::InvitationId;
 
@@ -34,8 +34,8 @@ impl<'a> Operator<'a> {
         Self { sim, machine, last_called: machine }
     }
 
-    /// Makes a call once, on the next node. Returns the error as text.
-    async fn try_once<T, F, Fut>(&mut self, call: F) -> Result<T, String>
+    /// Makes a call once, on the next node.
+    async fn try_once<T, F, Fut>(&mut self, call: F) -> Result<T, KmsError>
     where
         T: Send + 'static,
         F: FnOnce(Arc<Kms<SimEnv>>) -> Fut + Send + 'static,
@@ -44,9 +44,9 @@ impl<'a> Operator<'a> {
         let others = self.sim.cluster.others(self.last_called);
         let next = others.into_iter().find(|other| *other != self.machine);
         self.last_called = next.unwrap_or(self.machine);
-        let result = self.sim.cluster.operate(self.last_called, call).await;
+        let result = self.sim.cluster.try_operate(self.last_called, call).await;
         if let Err(why) = &result {
-            self.sim.cluster.set_last_error(self.machine, why.clone());
+            self.sim.cluster.set_last_error(self.machine, why.to_string());
             sleep(RETRY_INTERVAL).await;
         }
         result
@@ -68,8 +68,8 @@ impl<'a> Operator<'a> {
             });
             match removed.await {
                 Ok(()) => return,
-                Err(why) if why.contains("NotFoundException") => return,
-                Err(why) if why.contains("transfer leadership first") => {
+                Err(why) if why.code == ErrorCode::NotFoundException => return,
+                Err(why) if why.reason() == Reason::IsLeader => {
                     // A leader with a wrong clock would get leadership back at once.
                     self.set_clocks_right();
                     let transferred = self.try_once(|kms| async move {
@@ -123,12 +123,7 @@ impl<'a> Operator<'a> {
             match joined.await {
                 Ok(()) => return true,
                 // The Region deletes expired invitations after a while.
-                Err(why)
-                    if why.contains("has expired")
-                        || why.contains("does not know the invitation") =>
-                {
-                    return false;
-                }
+                Err(why) if why.reason() == Reason::InvitationEnded => return false,
                 Err(_) => {}
             }
         }
@@ -172,10 +167,10 @@ impl<'a> Operator<'a> {
                 // votes.
                 Ok(_) => sleep(RETRY_INTERVAL * 5).await,
                 // The operator sets all clocks right, because nobody can tell which one is wrong.
-                Err(why) if why.contains("clock is") => {
+                Err(why) if why.reason() == Reason::ClockOffset => {
                     self.set_clocks_right();
                 }
-                Err(why) if why.contains("is not of this Region") => return false,
+                Err(why) if why.reason() == Reason::InvitationEnded => return false,
                 Err(_) => {}
             }
         }

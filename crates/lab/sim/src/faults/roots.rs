@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_hsm::RootId;
+use keyward_model::Reason;
 use keyward_service::{RootCommand, RootResponse};
 
 use crate::cluster::{CrashKind, operator};
@@ -91,7 +92,7 @@ fn change_roots(sim: &Arc<Simulation>, rng: &mut SimRng, index: usize, change: R
             RootChange::Remove(root) => RootCommand::Remove { root: root.clone() },
         };
         let result = cluster
-            .operate(through, move |kms| async move {
+            .try_operate(through, move |kms| async move {
                 kms.operate("AddRoot", &operator(), TIMEOUT, |call| {
                     kms.cluster.send_root_command(call, node, command)
                 })
@@ -109,7 +110,7 @@ fn change_roots(sim: &Arc<Simulation>, rng: &mut SimRng, index: usize, change: R
             }
             (Ok(_), _) => model.counters.roots_changed += 1,
             (Err(why), RootChange::Remove(_)) if before.len() == 1 => {
-                model.counters.last_roots_kept += u64::from(why.contains("is the last root"));
+                model.counters.last_roots_kept += u64::from(why.reason() == Reason::LastRoot);
             }
             (Err(_), _) => {}
         }

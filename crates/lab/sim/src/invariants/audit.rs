@@ -11,14 +11,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use keyward_audit::error_code;
+use keyward_audit::{DamageKind, ReadError};
 use keyward_model::Reason;
 use keyward_model::{ErrorCode, KmsError};
 
 use crate::audit_disk::{AuditDisk, AuditEntry, RequestId, parse};
 use crate::reference_model::ReferenceModel;
-
-/// How readers report missing and repeated sequence numbers.
-const NUMBERS_WRONG: [&str; 2] = ["records are missing", "out of order"];
 
 /// A call that completed.
 #[derive(Clone, Copy, Debug)]
@@ -165,7 +163,10 @@ impl TrailHistory {
         }
         // Sequence numbers have no gaps even after a power cut, because new records reuse the
         // numbers of lost ones.
-        let gap = |why: &&String| NUMBERS_WRONG.iter().any(|wrong| why.contains(wrong));
+        let gap = |why: &&ReadError| {
+            let ReadError::Damaged(damage) = why else { return false };
+            matches!(damage.kind, DamageKind::Missing { .. } | DamageKind::Order { .. })
+        };
         if let Some(first) = damage.iter().find(gap) {
             model.add_violation(format!("WRONG NUMBERS OF AUDIT RECORDS: {first}"));
         }

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use keyward_model::Reason;
 use keyward_state::RegionVersion;
 
 use super::{Binary, UpgradedRegion};
@@ -147,7 +148,7 @@ impl UpgradedRegion {
         versions::check_rows(cluster, &self.upgrade);
         let restores = self.upgrade.lock().restores;
         self.upgrade.lock().calling = true;
-        let raised = cluster.operate(index, |kms| async move {
+        let raised = cluster.try_operate(index, |kms| async move {
             let state = kms.node().admit_now();
             let raises = state.is_ok_and(|state| state.version() < RegionVersion::NEWEST);
             let version = RegionVersion::NEWEST.number().into();
@@ -165,14 +166,14 @@ impl UpgradedRegion {
             (Ok(_), Some((id, _))) if !upgrade.proposed => upgrade.add_violation(format!(
                 "FINALIZED WITH AN OLD MEMBER: node {id} had the old binary throughout the call"
             )),
-            (Err(why), _) if why.contains("needs every member") => {
+            (Err(why), _) if why.reason() == Reason::MemberNotReady => {
                 upgrade.counters.finalizing_rejected += 1;
             }
             (_, Some(_)) => {}
             (_, None) => upgrade.proposed = true,
         }
         upgrade.acknowledged |= raised == Ok(true) && upgrade.restores == restores;
-        raised.map(drop)
+        raised.map(drop).map_err(|error| error.to_string())
     }
 
     /// Installs the binaries that the run ends with. Once `FinalizeUpgrade` may have been proposed,

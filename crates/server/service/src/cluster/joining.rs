@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use keyward_authority::{fingerprint, requested_key, signing_request};
 use keyward_env::Env;
+use keyward_model::Reason;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_state::{Command, InvitationId, RegionVersion, Reply, State, codec};
@@ -129,7 +130,7 @@ impl<E: Env> Cluster<E> {
                  synchronize it (with chrony or ntpd)",
                 offset_ms.saturating_add(500 * offset_ms.signum()) / 1000,
                 CLOCK_OFFSET_MAX_MS / 1000
-            )));
+            )).because(Reason::ClockOffset));
         }
         let own = self.host.node.timers().lease_ttl_ms;
         match lease_ms.filter(|lease_ms| *lease_ms != own) {
@@ -192,7 +193,7 @@ impl<E: Env> Cluster<E> {
             return Err(KmsError::new(
                 ErrorCode::AccessDeniedException,
                 "this invitation has ended with the retirement or removal of a node, has not been used to join yet, or is not of this Region",
-            ));
+            ).because(Reason::InvitationEnded));
         };
         let command = LeaderCommand::AddNode { node, address, learner: true };
         self.host.run_on_leader(command, deadline).await?;

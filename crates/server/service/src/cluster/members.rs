@@ -6,6 +6,7 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::RootKind;
+use keyward_model::Reason;
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_state::Command;
@@ -116,7 +117,8 @@ impl<E: Env> Cluster<E> {
                  allowed: synchronize it (with chrony or ntpd), then add the node again",
                 (offset_ms + 500 * offset_ms.signum()) / 1000,
                 CLOCK_OFFSET_MAX_MS / 1000
-            )));
+            ))
+            .because(Reason::ClockOffset));
         }
         let own = self.host.node.state().region.as_ref().map(|facts| facts.region_id);
         if region_id.is_some() && region_id != own {
@@ -233,11 +235,9 @@ impl<E: Env> Cluster<E> {
             ));
         }
         if !has_left {
-            self.host
-                .node
-                .remove(node, self.host.remaining(deadline))
-                .await
-                .map_err(invalid_state)?;
+            let reason = if node == self.host.node.id() { Reason::IsLeader } else { Reason::Plain };
+            let removed = self.host.node.remove(node, self.host.remaining(deadline)).await;
+            removed.map_err(|why| invalid_state(why).because(reason))?;
         }
         // Replace the authority before the roots are removed. If this call is interrupted
         // in between, the operator can repeat the removal, which then continues here.

@@ -384,7 +384,8 @@ impl<E: Env> Cluster<E> {
                  another root first (`keyward root add`), or repair one that fails (`keyward root \
                  list`)",
                 self.host.node.id()
-            )));
+            ))
+            .because(Reason::LastRoot));
         }
         self.roots.forget(root.clone()).await.map_err(invalid_state)?;
         match self.host.hsm.remove_root(&root) {

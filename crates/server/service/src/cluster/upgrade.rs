@@ -4,6 +4,7 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_model::Reason;
 use keyward_raft::Member;
 use keyward_state::{Command, RegionVersion, State};
 
@@ -77,7 +78,8 @@ impl<E: Env> Cluster<E> {
             return Err(invalid_state(format!(
                 "Region version {version} needs every member, and nothing was changed: {}",
                 obstacles.join("; ")
-            )));
+            ))
+            .because(Reason::MemberNotReady));
         }
         self.host.change(call.deadline, Command::FinalizeUpgrade { version, nodes }).await?;
         tracing::info!(by = %call.caller.principal, %version, "the upgrade was finalized");

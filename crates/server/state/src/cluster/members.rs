@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyward_model::Reason;
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, RegionVersion, Timestamp};
 
 use super::rows::{DiskCounter, Invitation, InvitationId, RegionFacts};
@@ -88,8 +89,10 @@ impl Tx<'_> {
                 format!("{reason}: ask an operator for a new one (`keyward cluster invite`)"),
             ))
         };
+        let ended =
+            |why: &str| reject(why.to_owned()).map_err(|it| it.because(Reason::InvitationEnded));
         let Some(invitation) = self.state.invitations.get(id).cloned() else {
-            return reject("this Region does not know the invitation, or has ended it".to_owned());
+            return ended("this Region does not know the invitation, or has ended it");
         };
         if let Some(other) = &invitation.used_by_address {
             // The node has missed the first response.
@@ -99,7 +102,7 @@ impl Tx<'_> {
             return reject(format!("the invitation was already used by the node at {other}"));
         }
         if invitation.expires <= self.date() {
-            return reject("the invitation has expired".to_owned());
+            return ended("the invitation has expired");
         }
         let node = invitation.node;
         let used_by_address = Some(address.to_owned());

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyward_model::Reason;
 use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId};
 use keyward_sealed::{RootCopy, RootId, SealedDomainKey};
 
@@ -69,7 +70,8 @@ impl Tx<'_> {
             return Err(KmsError::new(
                 ErrorCode::KMSInvalidStateException,
                 format!("{id} is the last root of node {}: add another one first", root.node),
-            ));
+            )
+            .because(Reason::LastRoot));
         }
         let missing = self.state.domain_keys.values().find(|key| {
             let copies = &key.sealed.copies;

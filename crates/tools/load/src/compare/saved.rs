@@ -1,6 +1,7 @@
 //! Reads the JSON report of a run. Fields that release 0.1.0 lacks must stay optional.
 
 use keyward_input::{Input, InputError};
+use keyward_model::stored_texts;
 use serde::Deserialize;
 
 /// The most items of each list, other than those that grow with the duration.
@@ -110,7 +111,7 @@ impl SavedRun {
 
     /// Returns the rates of an open loop, as `--rate` had them.
     pub(super) fn rates(&self) -> Option<&str> {
-        Some(self.parameter("Pace")?.strip_prefix("open loop, ")?.split_once(" calls")?.0)
+        stored_texts::open_loop_rates(self.parameter("Pace")?)
     }
 
     /// Returns whether the load had neither ramps nor stages.
