@@ -14,7 +14,7 @@ use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one};
 
 pub type Service = Arc<Kms<RealEnv>>;
 
-fn principal(kms: &Service, arn: &str) -> Arc<Caller> {
+pub fn principal(kms: &Service, arn: &str) -> Arc<Caller> {
     let facts = kms.node().state().region.clone().unwrap();
     caller(arn, Issuer::Outside(fingerprint(&facts.ca_certificate)))
 }

@@ -60,6 +60,17 @@ pub async fn region_on_files(
     directory: &std::path::Path,
     files: Arc<dyn keyward_audit::Files>,
 ) -> Arc<Kms<RealEnv>> {
+    region_and_authority(version, name, directory, files, |_| {}).await.0
+}
+
+/// Like [`region_on_files`], and returns the Region's authority too.
+pub async fn region_and_authority(
+    version: RegionVersion,
+    name: &str,
+    directory: &std::path::Path,
+    files: Arc<dyn keyward_audit::Files>,
+    before_start: impl FnOnce(&Kms<RealEnv>),
+) -> (Arc<Kms<RealEnv>>, Authority) {
     let region: Region = name.parse().unwrap();
     let root = MemoryRoot::new(b"allocations", RealEnv.entropy(), true).unwrap();
     let roots = Arc::new(FixedRootStore { root: root.identity().clone(), adding: None });
@@ -73,6 +84,7 @@ pub async fn region_on_files(
     let (trail, _) = Trail::open(&RealEnv, files, config).unwrap();
     let audit = Audit::new(Some(trail), region.clone(), *b"allocate");
     let kms = Kms::new(node, hsm, roots, audit, true);
+    before_start(&kms);
     kms.start();
     let now = Timestamp(RealEnv.wall_now_ms());
     let authority = Authority::generate(name, &OsEntropy, now).unwrap();
@@ -116,5 +128,5 @@ pub async fn region_on_files(
             .await
             .unwrap();
     }
-    kms
+    (kms, authority)
 }
