@@ -118,7 +118,7 @@ def debian_root(packages=DEBIAN_PACKAGES):
     suite, mirror = min(targets).split()
     root = DEBIAN_ROOTS / f"{suite}-{packages.replace(',', '-')}"
     if not root.exists():
-        draft = root.with_name("draft")
+        draft = root.with_name(f"{root.name}.draft")
         shutil.rmtree(draft, ignore_errors=True)
         draft.mkdir(parents=True)
         run(program("mmdebstrap"), "--variant=essential", f"--include={packages}", suite, draft, mirror)
