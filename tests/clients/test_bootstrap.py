@@ -246,6 +246,7 @@ def test_peers_that_disagree_say_so_and_found_nothing(site):
         ("BOOTSTRAP_SECRET_FILE", other / "bootstrap.secret", "its bootstrap secret is a different one"),
         ("BOOTSTRAP_PEERS", f"{first.address},{second.address},127.0.0.1:{site.base + 9}", "has bootstrap.peers = ["),
         ("NODE_REGION", "us-east-1", "has node.region = "),
+        ("BOOTSTRAP_BACKUP_RULE", "true", "has bootstrap.backup_rule = "),
         ("BOOTSTRAP_OPERATOR_KEY", other / "operator.pub", "has bootstrap.operator_key = "),
     ]:
         second.settings = {setting: value}

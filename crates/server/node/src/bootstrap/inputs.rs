@@ -94,15 +94,27 @@ impl FirstKeys {
     /// Returns what all peers must agree on.
     pub fn terms(&self, config: &Config, section: &BootstrapSection) -> Terms {
         let digest = |key: &Vec<u8>| format!("the key {}", hex::encode(&fingerprint(key)[..16]));
+        // A new setting does not compile until it is compared, or named here as a node's own or as a key.
+        let BootstrapSection {
+            peers,
+            account,
+            backup_rule,
+            secret_file: _,
+            invitation_file: _,
+            operator_key: _,
+            backup_key: _,
+            recovery_key: _,
+        } = section;
         let settings = [
             ("node.region", Some(config.node.region.to_string())),
             ("timers", Some(format!("{:?}", config.timers).to_lowercase())),
-            ("bootstrap.account", Some(section.account.clone())),
+            ("bootstrap.account", Some(account.clone())),
+            ("bootstrap.backup_rule", backup_rule.then(|| "true".to_owned())),
             ("bootstrap.operator_key", Some(digest(&self.operator))),
             ("bootstrap.backup_key", self.backup.as_ref().map(digest)),
             ("bootstrap.recovery_key", self.recovery.as_ref().map(digest)),
         ];
         let given = settings.into_iter().filter_map(|(name, value)| Some((name.into(), value?)));
-        Terms { peers: section.peers.iter().cloned().collect(), settings: given.collect() }
+        Terms { peers: peers.iter().cloned().collect(), settings: given.collect() }
     }
 }
