@@ -131,5 +131,7 @@ def test_a_deletion_shows_users_aliases_and_grants(people):
     key = people.key
     people.author(f"key encrypt {key}")
     people.author(f"grant create {key} {IAM}:user/dev Decrypt")
-    for view in views(people, people.author.asks(f"key schedule-deletion {key}")):
+    request = people.author.asks(f"key schedule-deletion {key}")
+    assert people.approver(f"approval show {request}")["Review"]["Deletion"].get("LastUsed")
+    for view in views(people, request):
         assert all(text in view for text in ["alias/orders", "user/dev", "Encrypt", people.author.name]), view

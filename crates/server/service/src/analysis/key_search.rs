@@ -10,8 +10,8 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{FoundKey, FoundKeys};
 use keyward_env::Env;
-use keyward_model::{KeyId, KeyState, KmsError, Timestamp};
-use keyward_state::Key;
+use keyward_model::{KeyId, KeyState, KmsError, NodeId, Timestamp};
+use keyward_state::{Key, State};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -24,6 +24,18 @@ use crate::searches::Searcher;
 use view::{View, Viewer};
 
 impl<E: Env> Analyses<E> {
+    /// A key that another node has just used must not look unused. Returns the nodes that did not respond too.
+    pub(super) async fn with_latest_uses(
+        &self,
+        ctx: &ActionContext<'_>,
+        keys: &Keys<E>,
+    ) -> Result<(Arc<State>, Vec<NodeId>), KmsError> {
+        let turn = self.searches.turn_of(Searcher::of(&ctx.requester), ctx.deadline).await?;
+        let silent = keys.collect_key_uses(ctx.deadline).await;
+        drop(turn);
+        Ok((self.host.admit(ctx.deadline).await?, silent))
+    }
+
     pub(crate) async fn search_keys(
         &self,
         ctx: &ActionContext<'_>,
@@ -32,13 +44,8 @@ impl<E: Env> Analyses<E> {
         let filter = Filter::of(ctx)?;
         let (mut state, mut silent) = (Arc::clone(ctx.state), Vec::new());
         let is_first_page = ctx.request.get(p::Marker).or(ctx.request.get(p::KeyId)).is_none();
-        // A key that another node has just used must not look unused.
         if filter.tests_use() && is_first_page {
-            let searcher = Searcher::of(&ctx.requester);
-            let turn = self.searches.turn_of(searcher, ctx.deadline).await?;
-            silent = keys.collect_key_uses(ctx.deadline).await;
-            drop(turn);
-            state = self.host.admit(ctx.deadline).await?;
+            (state, silent) = self.with_latest_uses(ctx, keys).await?;
         }
         let keys = Arc::clone(keys);
         self.search_as_caller(ctx, state, move |ctx, clock| {

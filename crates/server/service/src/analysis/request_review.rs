@@ -22,6 +22,7 @@ use super::lint::{Linter, warning};
 use super::policies::{Analysis, SEARCH_TIME};
 use crate::access::authorize::principals;
 use crate::identities::context::{ActionContext, date};
+use crate::keys::Keys;
 
 /// The most names in a list.
 const NAMES_MAX: usize = 200;
@@ -30,6 +31,7 @@ impl<E: Env> Analyses<E> {
     pub(crate) async fn review_request(
         &self,
         ctx: &ActionContext<'_>,
+        keys: &Keys<E>,
     ) -> Result<ActionResponse, KmsError> {
         let request = ctx.approval()?.clone();
         let key = || ctx.state.key(&request.parameter("keyArn")?.rsplit_once('/')?.1.parse().ok()?);
@@ -44,9 +46,15 @@ impl<E: Env> Analyses<E> {
                 Target::new(ctx.requester.region, key),
                 self.calls_if(ctx, &[key.id], true).await?,
             );
-            let of_deletion =
-                move |analysis: &Analysis| analysis.review_deletion(&target, calls.as_ref());
-            review.deletion = Some(self.analyze_for(ctx, SEARCH_TIME, of_deletion).await?);
+            let (latest, silent) = self.with_latest_uses(ctx, keys).await?;
+            let last_used = keys.last_use(&latest, &key.id).and_then(|used| date(used.at));
+            let of_deletion = move |analysis: &Analysis| {
+                analysis.review_deletion(&target, last_used, calls.as_ref())
+            };
+            let mut deletion = self.analyze_for(ctx, SEARCH_TIME, of_deletion).await?;
+            let gap = |node| format!("node {node} did not respond, so the last use may be later");
+            deletion.users.not_covered.extend(silent.into_iter().map(gap));
+            review.deletion = Some(deletion);
         } else {
             let of_policy = move |analysis: &Analysis| Ok(analysis.review_policies(&request));
             review.policies = self.analyze_for(ctx, SEARCH_TIME, of_policy).await?;
@@ -81,6 +89,7 @@ impl Analysis {
     fn review_deletion(
         &self,
         target: &Target,
+        last_used: Option<String>,
         calls: Option<&KeyCalls>,
     ) -> Result<DeletionReview, KmsError> {
         let (state, key) = (&self.state, &target.key);
@@ -92,7 +101,7 @@ impl Analysis {
         Ok(DeletionReview {
             key_spec: key.key_type.spec.name().to_owned(),
             key_usage: key.key_type.usage.name().to_owned(),
-            last_used: state.key_use(&key.id).and_then(|used| date(used.at)),
+            last_used,
             aliases: state.alias_names(key.id).map(|alias| alias.as_str().to_owned()).collect(),
             grants: state.grants_of(key.id, None).count(),
             grantees: grantees.into_iter().take(NAMES_MAX).cloned().collect(),

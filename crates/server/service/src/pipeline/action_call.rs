@@ -176,7 +176,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::ReviewAccess => kms.analyses.review_access(ctx).await,
             Handler::SetApprovalRule => kms.identities.set_approval_rule(ctx).await,
             Handler::ListApprovals => ctx.list_approvals(),
-            Handler::ReviewRequest => kms.analyses.review_request(ctx).await,
+            Handler::ReviewRequest => kms.analyses.review_request(ctx, &kms.keys).await,
             Handler::ApproveRequest => kms.identities.decide_approval(ctx, true).await,
             Handler::JustifyRequest => kms.identities.justify_request(ctx).await,
             Handler::DenyRequest => kms.identities.decide_approval(ctx, false).await,
