@@ -376,3 +376,49 @@ scenarios! {
         a_quota_stays_usable_while_a_node_is_stopped,
     ],
 }
+
+/// The list has no pages, and exceeds gRPC's usual 4 MiB.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_long_list_of_quotas_can_be_read() {
+    let region = Region::start(1);
+    region.wait_serving(1).await;
+    let operator = &region.client_as("operator", &[1], PATIENCE);
+    let set_all = async |principal: usize| {
+        let arn = format!("arn:aws:iam::111122223333:user/{:p>400}/{principal:u>64}", "");
+        let create = v1::CreatePrincipalRequest {
+            arn: arn.clone(),
+            kinds: vec!["user".into()],
+            ..Default::default()
+        };
+        // A repetition finds the principal. Without one, the next call fails.
+        drop(operator.call_with(Retry::Safe, create).await);
+        let limits = vec![v1::QuotaLimit { window: "second".into(), limit: 100, burst: None }];
+        for covers in
+            ["all", "symmetric-crypto", "rsa-crypto", "ecc-crypto", "CreateKey", "ListKeys"]
+        {
+            let name = v1::QuotaName {
+                scope: "principal".into(),
+                holder: Some(arn.clone()),
+                covers: covers.into(),
+            };
+            let request = v1::SetQuotaRequest { name: Some(name), limits: limits.clone() };
+            wait_until("the quota is set", PATIENCE, async || {
+                operator.call(request.clone()).await.is_ok()
+            })
+            .await;
+        }
+    };
+    for first in (0..1400).step_by(20) {
+        futures_util::future::join_all((first..first + 20).map(&set_all)).await;
+    }
+    let listed = operator.call(v1::ListQuotasRequest {}).await.expect("the quotas");
+    assert_eq!(listed.quotas.len(), 1400 * 6);
+    assert!(
+        listed
+            .quotas
+            .iter()
+            .filter_map(|it| Some(it.name.as_ref()?.holder.as_ref()?.len() + 20))
+            .sum::<usize>()
+            > 4 << 20
+    );
+}

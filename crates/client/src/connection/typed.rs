@@ -13,6 +13,8 @@ use zeroize::Zeroizing;
 
 use super::{Break, Client, DetailedError, Retry};
 
+/// The lists of quotas have no pages. This holds the most quotas with the longest names.
+const QUOTA_LIST_BYTES_MAX: usize = keyward_model::limits::QUOTAS_MAX * 1024;
 /// The RPCs whose changes have an invocation id.
 const WITH_RECEIPTS: [&str; 2] = ["/keyward.v1.KeyService/", "/keyward.v1.AccessService/"];
 
@@ -34,6 +36,9 @@ impl Client {
     ) -> BoxFuture<'_, Result<R::Response, DetailedError>> {
         let send = |channel, request| async move {
             let mut grpc = Grpc::new(channel);
+            if R::PATH.starts_with("/keyward.v1.QuotaService/") {
+                grpc = grpc.max_decoding_message_size(QUOTA_LIST_BYTES_MAX);
+            }
             grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
             grpc.unary(
                 request,

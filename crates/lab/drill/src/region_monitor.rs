@@ -73,9 +73,7 @@ async fn take_sample(
     let silence_ms = silences.map(|ms| ms.unwrap_or(since_contact_ms)).max().unwrap_or(0);
     *contact_ms = at_ms.saturating_sub(silence_ms);
     let request = v1::GetQuotaUsageRequest {};
-    let usage = operator
-        .quota(Retry::Safe, request, |mut c, r| async move { c.get_quota_usage(r).await })
-        .await;
+    let usage = operator.call(request).await;
     let buckets = usage.map(|usage| usage.buckets).unwrap_or_default();
     let headroom_lost_ppm: BTreeMap<String, u64> =
         buckets.iter().filter_map(lost_headroom).collect();

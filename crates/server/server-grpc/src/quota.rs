@@ -166,9 +166,12 @@ impl QuotaService for QuotaServiceHandler {
     ) -> RpcResult<v1::ListQuotasResponse> {
         self.0
             .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.quotas.list_quotas(call).await.map(|quotas| v1::ListQuotasResponse {
-                    quotas: quotas.iter().map(quota_message).collect(),
-                })
+                self.0
+                    .kms
+                    .quotas
+                    .list_quotas(call, quota_message)
+                    .await
+                    .map(|quotas| v1::ListQuotasResponse { quotas })
             })
             .await
     }
@@ -196,17 +199,13 @@ impl QuotaService for QuotaServiceHandler {
         request: Request<v1::ListQuotaProfilesRequest>,
     ) -> RpcResult<v1::ListQuotaProfilesResponse> {
         self.0
-            .serve(&request, Vec::new(), |call| async move {
-                // The profiles are constants. Listing the quotas checks that the caller is an operator.
-
-                self.0.kms.quotas.list_quotas(call).await.map(|_| {
-                    let profiles = Profile::all().map(|profile| v1::QuotaProfile {
-                        name: profile.name,
-                        symmetric_per_second: profile.symmetric,
-                        as_of: PROFILES_AS_OF.to_owned(),
-                    });
-                    v1::ListQuotaProfilesResponse { profiles: profiles.collect() }
-                })
+            .serve(&request, Vec::new(), |_| async move {
+                let profiles = Profile::all().map(|profile| v1::QuotaProfile {
+                    name: profile.name,
+                    symmetric_per_second: profile.symmetric,
+                    as_of: PROFILES_AS_OF.to_owned(),
+                });
+                Ok(v1::ListQuotaProfilesResponse { profiles: profiles.collect() })
             })
             .await
     }

@@ -60,7 +60,7 @@ pub use hsms::HsmCommand;
 pub use keys::{AliasCommand, GrantCommand, KeyCommand, KeyStoreCommand};
 pub use local_node::{LocalNode, NodeSettings};
 pub use principals::PrincipalCommand;
-pub use quotas::{QuotaCommand, quota_usage};
+pub use quotas::QuotaCommand;
 pub use regions::{RegionCommand, add as add_region, peer_bundle, status as regions_status};
 pub use secrets::SecretsCommand;
 pub use signals::on_stop_signal;

@@ -1,9 +1,8 @@
 //! `keyward quota`: limits the calls of an account, a principal or a custom key store.
 
 use clap::{Args, Subcommand};
-use futures_util::TryFutureExt;
-use keyward_client::{Client, DetailedError, Retry};
-use keyward_env::BoxFuture;
+
+use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, print_done, print_fields, print_list};
 use keyward_terminal::{ConnectArgs, Failure};
@@ -11,9 +10,6 @@ use serde_json::{Value, json};
 
 use crate::budgets::{BudgetCommand, budget};
 use crate::quota_fit::FitArgs;
-
-/// The largest response of GetQuotaUsage. On three nodes, each limit of a holder takes about 200 bytes.
-const USAGE_BYTES_MAX: usize = 16 << 20;
 
 /// The commands of `keyward quota`.
 #[derive(Subcommand)]
@@ -240,21 +236,8 @@ pub(crate) async fn list_quotas(client: &Client) -> Result<Vec<v1::Quota>, Failu
     Ok(listed.quotas)
 }
 
-/// Calls GetQuotaUsage, whose response can exceed the usual limit of gRPC.
-pub fn quota_usage(
-    client: &Client,
-) -> BoxFuture<'_, Result<v1::GetQuotaUsageResponse, DetailedError>> {
-    Box::pin(
-        client
-            .quota(Retry::Safe, v1::GetQuotaUsageRequest {}, |c, r| async move {
-                c.max_decoding_message_size(USAGE_BYTES_MAX).get_quota_usage(r).await
-            })
-            .err_into(),
-    )
-}
-
 async fn fetch_usage(client: &Client) -> Result<v1::GetQuotaUsageResponse, Failure> {
-    let usage = quota_usage(client).await?;
+    let usage = client.call(v1::GetQuotaUsageRequest {}).await?;
     for node in &usage.missing_nodes {
         errln!("node {node} did not respond: its share and its counts are missing here");
     }

@@ -41,9 +41,7 @@ pub async fn observe(client: &Client) -> Result<Observation, CallError> {
     let status = status.await?;
     let at = began + (RealEnv.boot_now() - began) / 2;
     let request = v1::GetQuotaUsageRequest {};
-    let usage =
-        client.quota(Retry::Safe, request, |mut c, r| async move { c.get_quota_usage(r).await });
-    let usage = usage.await?;
+    let usage = client.call(request).await?;
     Ok(Observation {
         at,
         region: status.region,

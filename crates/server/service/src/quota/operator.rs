@@ -129,9 +129,18 @@ impl<E: Env> Quotas<E> {
     }
 
     /// Lists all quotas by name.
-    pub async fn list_quotas(&self, call: OperatorCall) -> Result<Vec<Quota>, KmsError> {
+    pub async fn list_quotas<T: Send + 'static>(
+        &self,
+        call: OperatorCall,
+        show: fn(&Quota) -> T,
+    ) -> Result<Vec<T>, KmsError> {
         let state = call.state;
-        Ok(state.quotas().map(|quota| Quota::clone(quota)).collect())
+        // The list has no pages, and can be long.
+        Ok(self
+            .host
+            .env()
+            .blocking(move || state.quotas().map(|quota| show(quota)).collect())
+            .await)
     }
 
     /// Returns the usage of all quotas on every node.

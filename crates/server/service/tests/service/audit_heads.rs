@@ -12,7 +12,7 @@ async fn a_node_commits_after_a_call_but_not_while_idle() {
     let directory = tempfile::tempdir().unwrap();
     let kms = region_of_one(directory.path()).await;
     let operator = caller(OPERATOR, Issuer::Own);
-    kms.operate("ListQuotas", &operator, TIMEOUT, |call| kms.quotas.list_quotas(call))
+    kms.operate("ListQuotas", &operator, TIMEOUT, |call| kms.quotas.list_quotas(call, |_| ()))
         .await
         .unwrap();
     let chain = || kms.node().state().audit_chains().get(&1).cloned();

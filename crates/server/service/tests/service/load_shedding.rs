@@ -46,7 +46,7 @@ async fn operators_work_while_keys_and_identities_are_overloaded() {
     kms.operate("ClusterStatus", &operator, TIMEOUT, |call| kms.cluster.cluster_status(call))
         .await
         .unwrap();
-    kms.operate("ListQuotas", &operator, TIMEOUT, |call| kms.quotas.list_quotas(call))
+    kms.operate("ListQuotas", &operator, TIMEOUT, |call| kms.quotas.list_quotas(call, |_| ()))
         .await
         .unwrap();
 }

@@ -1,6 +1,5 @@
 //! The limits that have counted calls, the fullest first.
 
-use keyward_commands::quota_usage;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1::{self, BucketUsage};
 use maud::{Markup, html};
@@ -74,7 +73,7 @@ pub(super) async fn show(
     again: Link,
 ) -> Result<(Markup, Follow), Problem> {
     let operator = visit.operator()?;
-    let usage = quota_usage(operator.client()?).await?;
+    let usage = operator.rpc(v1::GetQuotaUsageRequest {}).await?;
     let missing = html! { @for node in &usage.missing_nodes {
         (notice(Tone::Warning, format!("Node {node} did not respond, so its calls are missing here.")))
     } };
