@@ -129,11 +129,12 @@ def debian_root(packages=DEBIAN_PACKAGES):
 class Machine:
     """A new Debian system with a running systemd. It sees the directory `shared` as /mnt, read-only."""
 
-    def __init__(self, directory, shared):
+    def __init__(self, directory, shared, packages=DEBIAN_PACKAGES):
+        self.packages = packages
         self.root, self.log, self.shared = directory / unique_name(), directory / "console.log", shared
 
     def __enter__(self):
-        run("cp", "-a", debian_root(), self.root)
+        run("cp", "-a", debian_root(self.packages), self.root)
         command = [program("systemd-nspawn"), "--directory", self.root, f"--bind-ro={self.shared}:/mnt"]
         command += ["--register=no", "--keep-unit", "--private-network", "--capability=CAP_IPC_LOCK"]
         command += ["--link-journal=no", "--resolv-conf=off", "--console=pipe", "--boot"]

@@ -13,7 +13,6 @@ import shutil
 import subprocess
 import sys
 from datetime import UTC, datetime
-from unittest import mock
 
 import containers
 import pytest
@@ -86,8 +85,8 @@ class Site:
         directory.mkdir()
         stack = self.stacks[name] = self.stack.enter_context(contextlib.ExitStack())
         groups = stack.enter_context(ControlGroups())
-        with groups.entered(), mock.patch.object(containers, "DEBIAN_PACKAGES", PACKAGES):
-            machine = self.machines[name] = stack.enter_context(Machine(directory, self.packages))
+        with groups.entered():
+            machine = self.machines[name] = stack.enter_context(Machine(directory, self.packages, PACKAGES))
         self.ip(f"link add name {directory.name} up master switch type veth peer name eth0 netns {machine.init}")
         # A replacement has the same hardware address, so that no ARP cache is outdated.
         address = ADDRESSES[name]
