@@ -9,11 +9,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_audit::ReadError;
 use keyward_audit::testing::{DiskFaults, FaultyFiles};
 use keyward_audit::{
-    ChainHash, CommittedHeads, Files, Filter, MappedFile, SegmentFile, Trail, TrailConfig,
-    Verification,
+    ChainHash, CommittedHeads, Files, Filter, MappedFile, ReadError, SegmentFile, Trail,
+    TrailConfig, Verification,
 };
 use keyward_env::Env;
 use keyward_model::{NodeId, Region};

@@ -3,8 +3,7 @@
 use std::fmt;
 use std::io;
 
-use keyward_model::NodeId;
-use keyward_model::stored_texts;
+use keyward_model::{NodeId, stored_texts};
 use keyward_state::{Batch, Store, Table};
 
 use crate::log_store::{EXCLUSION, read_node_record};

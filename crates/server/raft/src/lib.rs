@@ -57,7 +57,8 @@ pub use exclusion::{Exclusion, resume};
 pub use lease::CLOCK_DRIFT_MAX_PERCENT;
 pub use messages::{BoxFuture, Member, NodeStatus, ProposeError, Transport, TransportError};
 pub use node::{
-    AppHandler, LeaderCallError, Node, NodeConfig, NotServing, SnapshotConfig, StartError,
+    AppHandler, LeaderCallError, MembershipError, Node, NodeConfig, NotServing, SnapshotConfig,
+    StartError,
 };
 pub use openraft::impls::BasicNode;
 pub use recover::{

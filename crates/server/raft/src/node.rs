@@ -42,6 +42,7 @@ use config::raft_config;
 pub use config::{NodeConfig, SnapshotConfig, StartError};
 pub use peers::LeaderCallError;
 
+pub use self::membership::MembershipError;
 use crate::addresses::{AddressChange, RedirectingTransport, are_registered};
 use crate::disk::{DiskVerdict, DiskVerifier};
 use crate::exclusion::Exclusion;

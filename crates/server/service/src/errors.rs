@@ -1,8 +1,8 @@
 //! The errors that several parts return.
 
 use keyward_hsm::HsmError;
-use keyward_model::{ErrorCode, KmsError};
-use keyward_raft::NotServing;
+use keyward_model::{ErrorCode, KmsError, Reason};
+use keyward_raft::{MembershipError, NotServing};
 
 pub(crate) fn not_initialized() -> KmsError {
     KmsError::new(
@@ -36,6 +36,16 @@ pub(crate) fn internal_error(what: &'static str, cause: &dyn std::fmt::Display) 
 
 pub(crate) fn invalid_state(message: String) -> KmsError {
     KmsError::new(ErrorCode::KMSInvalidStateException, message)
+}
+
+pub(crate) fn membership_error(error: MembershipError) -> KmsError {
+    match error {
+        MembershipError::Refused(why) => invalid_state(why),
+        MembershipError::IsLeader => invalid_state(error.to_string()).because(Reason::IsLeader),
+        MembershipError::Interrupted => KmsError::unknown_outcome(format!(
+            "{error}: see `keyward cluster status`, and repeat the command"
+        )),
+    }
 }
 
 pub(crate) fn no_leader() -> KmsError {

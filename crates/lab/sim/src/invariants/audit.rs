@@ -10,10 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyward_audit::error_code;
-use keyward_audit::{DamageKind, ReadError};
-use keyward_model::Reason;
-use keyward_model::{ErrorCode, KmsError};
+use keyward_audit::{DamageKind, ReadError, error_code};
+use keyward_model::{ErrorCode, KmsError, Reason};
 
 use crate::audit_disk::{AuditDisk, AuditEntry, RequestId, parse};
 use crate::reference_model::ReferenceModel;

@@ -7,6 +7,28 @@ use openraft::errors::ChangeMembershipError;
 
 use super::*;
 
+/// Why a change of the members is not acknowledged.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub enum MembershipError {
+    /// The change is not in the log.
+    #[error("{0}")]
+    Refused(String),
+    /// The leader was asked to remove itself.
+    #[error("the leader cannot remove itself: transfer leadership first")]
+    IsLeader,
+    /// The change may be in the log, and the next leader may commit it.
+    #[error(
+        "the leader lost its leadership meanwhile, and the change of members may have taken effect"
+    )]
+    Interrupted,
+}
+
+impl From<String> for MembershipError {
+    fn from(why: String) -> Self {
+        Self::Refused(why)
+    }
+}
+
 impl<E: Env> Node<E> {
     /// Returns the members, by the last membership in the log.
     #[must_use]
@@ -73,7 +95,7 @@ impl<E: Env> Node<E> {
         timeout: Duration,
         check: impl Fn() -> Result<(), String> + Send + Sync,
         try_change: impl Fn() -> F + Send + Sync,
-    ) -> Result<(), String>
+    ) -> Result<(), MembershipError>
     where
         F: Future<Output = Result<T, RaftError<TypeConfig<E>, ClientWriteError<TypeConfig<E>>>>>
             + Send,
@@ -84,16 +106,12 @@ impl<E: Env> Node<E> {
             check()?;
             let error = match try_change().await {
                 Ok(_) => return Ok(()),
-                Err(error) => error,
+                Err(RaftError::APIError(ClientWriteError::ChangeMembershipError(error))) => error,
+                Err(_) => return Err(MembershipError::Interrupted),
             };
-            let in_progress = matches!(
-                error,
-                RaftError::APIError(ClientWriteError::ChangeMembershipError(
-                    ChangeMembershipError::InProgress(_)
-                ))
-            );
+            let in_progress = matches!(error, ChangeMembershipError::InProgress(_));
             if !in_progress || self.env.boot_now() >= end {
-                return Err(error.to_string());
+                return Err(error.to_string().into());
             }
             self.env.sleep(POLL_INTERVAL).await;
         }
@@ -141,7 +159,7 @@ impl<E: Env> Node<E> {
         node: NodeId,
         address: &'a str,
         timeout: Duration,
-    ) -> BoxFuture<'a, Result<(), String>> {
+    ) -> BoxFuture<'a, Result<(), MembershipError>> {
         Box::pin(async move {
             let add = || self.raft.add_learner(node, BasicNode::new(address), false);
             self.change_membership_when_idle(timeout, || Ok(()), add).await
@@ -170,7 +188,10 @@ impl<E: Env> Node<E> {
             let nodes = BTreeMap::from([(node, BasicNode::new(address))]);
             let set_address =
                 || self.raft.change_membership(ChangeMembers::SetNodes(nodes.clone()), true);
-            return self.change_membership_when_idle(timeout, || Ok(()), set_address).await;
+            return self
+                .change_membership_when_idle(timeout, || Ok(()), set_address)
+                .await
+                .map_err(|error| error.to_string());
         }
         let (leader, at) =
             self.leader().filter(|_| from == node).ok_or("this node does not lead")?;
@@ -237,7 +258,11 @@ impl<E: Env> Node<E> {
     }
 
     /// Promotes a learner to a voter. Leader only.
-    pub fn promote(&self, node: NodeId, timeout: Duration) -> BoxFuture<'_, Result<(), String>> {
+    pub fn promote(
+        &self,
+        node: NodeId,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             let change = ChangeMembers::AddVoterIds(BTreeSet::from([node]));
             let promote = || self.raft.change_membership(change.clone(), true);
@@ -257,10 +282,10 @@ impl<E: Env> Node<E> {
         self: &Arc<Self>,
         node: NodeId,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<(), String>> {
+    ) -> BoxFuture<'_, Result<(), MembershipError>> {
         Box::pin(async move {
             if node == self.id() {
-                return Err("the leader cannot remove itself: transfer leadership first".to_owned());
+                return Err(MembershipError::IsLeader);
             }
             // Check this before the node loses its lease: without the node, the Region might have no
             // majority.
@@ -268,7 +293,7 @@ impl<E: Env> Node<E> {
             let this = Arc::clone(self);
             let removed = E::Runtime::spawn(async move {
                 let Some(term) = this.leases.stop_granting(node) else {
-                    return Err("this node does not lead".to_owned());
+                    return Err("this node does not lead".to_owned().into());
                 };
                 let result = this.remove_in_term(term, node, timeout).await;
                 if result.is_err() {
@@ -276,7 +301,7 @@ impl<E: Env> Node<E> {
                 }
                 result
             });
-            removed.await.map_err(|error| error.to_string())?
+            removed.await.map_err(|_| MembershipError::Interrupted)?
         })
     }
 
@@ -287,7 +312,7 @@ impl<E: Env> Node<E> {
         term: LeaderId,
         node: NodeId,
         timeout: Duration,
-    ) -> Result<(), String> {
+    ) -> Result<(), MembershipError> {
         let end = self.env.boot_now() + timeout;
         let has_no_lease = || {
             self.leases.lease_has_ended(node, term, self.env.boot_now())
@@ -295,7 +320,7 @@ impl<E: Env> Node<E> {
         };
         while !has_no_lease() {
             if self.env.boot_now() >= end || self.leases.leader_term() != Some(term) {
-                return Err(format!("node {node}'s lease did not end in time; try again"));
+                return Err(format!("node {node}'s lease did not end in time; try again").into());
             }
             self.env.sleep(POLL_INTERVAL).await;
         }

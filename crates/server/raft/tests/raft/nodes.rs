@@ -179,6 +179,28 @@ async fn members_added_concurrently_are_added_one_after_the_other() {
     assert_eq!(leader.members().len(), 4);
 }
 
+/// The entry is in the log, so it can still be committed.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_change_of_members_that_loses_its_leader_is_not_reported_as_refused() {
+    let network = Arc::new(TestNetwork::default());
+    let (leader, _) = two_nodes(&network, SnapshotConfig::default()).await;
+    leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
+    leader.promote(2, TIMEOUT).await.expect("promoted");
+    let _follower = network.nodes.lock().remove(&2);
+    let stop = async {
+        while !leader.has_member(3) {
+            RealEnv.sleep(Duration::from_millis(10)).await;
+        }
+        leader.stop().await;
+        std::future::pending().await
+    };
+    let added = tokio::select! {
+        added = leader.add_learner(3, "127.0.0.1:3", TIMEOUT) => added,
+        never = stop => never,
+    };
+    assert_eq!(added, Err(keyward_raft::MembershipError::Interrupted));
+}
+
 /// The members send nothing to a removed node. So the node asks them, and then excludes itself.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn node_that_is_removed_while_it_runs_finds_out() {

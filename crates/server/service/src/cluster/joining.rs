@@ -6,8 +6,7 @@ use std::time::Duration;
 
 use keyward_authority::{fingerprint, requested_key, signing_request};
 use keyward_env::Env;
-use keyward_model::Reason;
-use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
+use keyward_model::{ErrorCode, KmsError, NodeId, Reason, Timestamp};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_state::{Command, InvitationId, RegionVersion, Reply, State, codec};
 

@@ -6,8 +6,7 @@ use std::time::Duration;
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::RootKind;
-use keyward_model::Reason;
-use keyward_model::{ErrorCode, KmsError, NodeId};
+use keyward_model::{ErrorCode, KmsError, NodeId, Reason};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_state::Command;
 
@@ -16,7 +15,7 @@ use super::joining::was_invited;
 use super::status::STATUS_TIMEOUT;
 use super::upgrade::check_joining_version;
 use crate::access::call::OperatorCall;
-use crate::errors::{internal_error, invalid_state};
+use crate::errors::{internal_error, invalid_state, membership_error};
 use crate::host::STEP_TIMEOUT;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand, LeaderResponse};
 use crate::resolve::host_of;
@@ -163,7 +162,7 @@ impl<E: Env> Cluster<E> {
                 .node
                 .add_learner(node, address, self.host.remaining(deadline))
                 .await
-                .map_err(invalid_state)?;
+                .map_err(membership_error)?;
         }
         drop(no_removal);
         // Wait until the node has caught up, and its housekeeping has fetched the domain keys for
@@ -187,7 +186,7 @@ impl<E: Env> Cluster<E> {
         if learner {
             return Ok(());
         }
-        self.host.node.promote(node, self.host.remaining(deadline)).await.map_err(invalid_state)
+        self.host.node.promote(node, self.host.remaining(deadline)).await.map_err(membership_error)
     }
 
     pub(crate) async fn promote_as_leader(
@@ -211,7 +210,11 @@ impl<E: Env> Cluster<E> {
                          domain keys"
             )));
         }
-        self.host.node.promote(node, self.host.remaining(deadline)).await.map_err(invalid_state)?;
+        self.host
+            .node
+            .promote(node, self.host.remaining(deadline))
+            .await
+            .map_err(membership_error)?;
         tracing::info!(node, "an invited node became a voter");
         Ok(())
     }
@@ -235,9 +238,11 @@ impl<E: Env> Cluster<E> {
             ));
         }
         if !has_left {
-            let reason = if node == self.host.node.id() { Reason::IsLeader } else { Reason::Plain };
-            let removed = self.host.node.remove(node, self.host.remaining(deadline)).await;
-            removed.map_err(|why| invalid_state(why).because(reason))?;
+            self.host
+                .node
+                .remove(node, self.host.remaining(deadline))
+                .await
+                .map_err(membership_error)?;
         }
         // Replace the authority before the roots are removed. If this call is interrupted
         // in between, the operator can repeat the removal, which then continues here.

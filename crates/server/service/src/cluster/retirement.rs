@@ -14,7 +14,7 @@ use keyward_state::{Command, NodeKey, RegionVersion};
 use super::Cluster;
 use super::status::STATUS_TIMEOUT;
 use crate::access::call::OperatorCall;
-use crate::errors::invalid_state;
+use crate::errors::{invalid_state, membership_error};
 use crate::host::STEP_TIMEOUT;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand};
 
@@ -121,7 +121,7 @@ impl<E: Env> Cluster<E> {
         let (host, _removal) = (&self.host, self.removals.read().await);
         // If this fails, the reports of usage name the gap.
         drop(host.call_peer(node, &address, &AppRequest::FlushUsage, STEP_TIMEOUT).await);
-        host.node.remove(node, FINISH_TIMEOUT).await.map_err(invalid_state)?;
+        host.node.remove(node, FINISH_TIMEOUT).await.map_err(membership_error)?;
         let erase = AppRequest::Erase(host.node.state().history_id());
         let erased = host.call_peer(node, &address, &erase, FINISH_TIMEOUT).await;
         erased.map_err(|why| unfinished(node, &format!("it may still have its data ({why})")))?;

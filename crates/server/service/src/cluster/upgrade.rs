@@ -3,8 +3,7 @@
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_model::KmsError;
-use keyward_model::Reason;
+use keyward_model::{KmsError, Reason};
 use keyward_raft::Member;
 use keyward_state::{Command, RegionVersion, State};
 

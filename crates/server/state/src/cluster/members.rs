@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_model::Reason;
-use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, RegionVersion, Timestamp};
+use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason, RegionVersion, Timestamp};
 
 use super::rows::{DiskCounter, Invitation, InvitationId, RegionFacts};
 use super::{META_COUNTERS, META_LOST};

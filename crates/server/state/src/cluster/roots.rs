@@ -3,8 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use keyward_model::Reason;
-use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId};
+use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, Reason};
 use keyward_sealed::{RootCopy, RootId, SealedDomainKey};
 
 use super::rows::{DomainKey, RegionFacts, Root};

@@ -7,8 +7,7 @@ use keyward_audit::{
 };
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
-use keyward_model::stored_texts;
-use keyward_model::{NodeId, Region, Timestamp};
+use keyward_model::{NodeId, Region, Timestamp, stored_texts};
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
