@@ -311,7 +311,9 @@ groups:
           manual: govern/audit.md#files
 
       - alert: KeywardDiskFull
-        expr: keyward_disk_free_bytes / keyward_disk_size_bytes < 0.02
+        expr: |-
+          keyward_disk_free_bytes / keyward_disk_size_bytes < 0.02
+          or keyward_disk_free_bytes / keyward_disk_size_bytes < 0.1 and keyward_disk_free_bytes < 512 * 1024 ^ 2
         for: 1m
         labels: { severity: critical }
         annotations:

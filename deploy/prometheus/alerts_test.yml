@@ -387,17 +387,22 @@ tests:
     interval: 1m
     input_series:
       - series: keyward_disk_free_bytes{kms_region="bad", instance="n1", directory="audit"}
-        values: 1x60
+        values: 1e9x60
       - series: keyward_disk_size_bytes{kms_region="bad", instance="n1", directory="audit"}
-        values: 100x60
+        values: 100e9x60
       - series: keyward_disk_free_bytes{kms_region="good", instance="n1", directory="audit"}
-        values: 3x60
+        values: 3e9x60
       - series: keyward_disk_size_bytes{kms_region="good", instance="n1", directory="audit"}
-        values: 100x60
+        values: 100e9x60
+      # The ballast that the node has freed is over 2 % of a small disk.
+      - series: keyward_disk_free_bytes{kms_region="bad", instance="n2", directory="audit"}
+        values: 128e6x60
+      - series: keyward_disk_size_bytes{kms_region="bad", instance="n2", directory="audit"}
+        values: 2e9x60
     promql_expr_test:
-      - expr: group(ALERTS{alertname="KeywardDiskFull", alertstate="firing", kms_region="bad"})
+      - expr: count(ALERTS{alertname="KeywardDiskFull", alertstate="firing", kms_region="bad"})
         eval_time: 20m
-        exp_samples: [{ value: 1 }]
+        exp_samples: [{ value: 2 }]
       - expr: max_over_time(ALERTS{alertname="KeywardDiskFull", alertstate="firing", kms_region!="bad"}[2d])
         eval_time: 20m
         exp_samples: []
