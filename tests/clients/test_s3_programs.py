@@ -182,7 +182,8 @@ def test_the_backend_of_terraform(user, call, tmp_path, name):
 
 
 def test_the_first_release_reads_aes256_as_the_managed_key(user, bucket, tmp_path):
-    old = pathlib.Path(run(ROOT / "tests/upgrade/build-release.sh", "ac50cd6").strip()) / "keyward-s3"
+    built = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", "ac50cd6"], text=True)
+    old = pathlib.Path(built.strip()) / "keyward-s3"
     user.put(bucket, body=LARGE)
     config = shutil.copytree(user.regions.data / "s3", tmp_path / "s3") / REGION / "keyward-s3.toml"
     config.write_text(re.sub(r"(?m)^listen = .*", 'listen = "127.0.0.1:0"', config.read_text()))
