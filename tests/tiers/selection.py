@@ -7,7 +7,7 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/": "681116f",
+    "upgrade/": "0eea2a9",
 }
 
 # Rust tests, as filters of cargo-nextest. `test_tiers.py` checks that each test matches exactly one.

@@ -29,6 +29,7 @@ RELEASES = {
     "5ec03ad": 15,
     "458b1db": 15,
     "681116f": 16,
+    "0eea2a9": 17,
 }
 OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 17
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.

@@ -34,6 +34,7 @@ VERSIONS = {
     "5ec03ad": 15,
     "458b1db": 15,
     "681116f": 16,
+    "0eea2a9": 17,
 }
 NEWEST_VERSION = 17
 LATER_SCHEMA = 100

@@ -31,7 +31,7 @@ RELEASES = {
     **dict.fromkeys(["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01),
     "b3a7e88": Objects09,
     **dict.fromkeys(
-        ["bce37ef", "0ffb1e5", "03f3f68", "a73fa9f", "d21a691", "5ec03ad", "458b1db", "681116f"], Objects010
+        ["bce37ef", "0ffb1e5", "03f3f68", "a73fa9f", "d21a691", "5ec03ad", "458b1db", "681116f", "0eea2a9"], Objects010
     ),
 }
 HERE = Path(__file__).resolve().parent
