@@ -101,9 +101,11 @@ impl Axis {
     }
 
     fn labels(&self) -> Markup {
+        // A narrow plot hides these. Each nine stays, since a reader cannot guess its place.
+        let is_minor = |index| if self.scale == Scale::Nines { index == 0 } else { index % 2 == 1 };
         html! {
             @for (index, (at, text)) in self.ticks().into_iter().enumerate() {
-                span.tick.minor[index % 2 == 1] style=(self.place(at)) { (text) }
+                span.tick.minor[is_minor(index)] style=(self.place(at)) { (text) }
             }
         }
     }
@@ -248,7 +250,7 @@ impl Chart<'_> {
         let figure = Figure {
             title: &format!("{} by {}", self.y_name, self.x_name),
             legend: html! {
-                li { strong { (self.y_name) } }
+                li { strong { (self.y_name) } @if self.y == Scale::Log { ", logarithmic" } }
                 @for (line, ink) in lines() { li { span.swatch.(ink).dashed[line.dashed] {} (line.name) } }
             },
             scale: y.ticks().into_iter().map(|(_, text)| text).collect(),
