@@ -41,7 +41,9 @@ impl Trace {
                     message: format!("{} (request id {id})", error.message).into(),
                     ..error
                 };
-                if error.subject.is_some() { error } else { error.about(Reason::Denied, id) }
+                let is_more_exact =
+                    error.subject.is_some() || error.reason() == Reason::InvitationEnded;
+                if is_more_exact { error } else { error.about(Reason::Denied, id) }
             }
             _ => error,
         }
