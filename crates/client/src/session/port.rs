@@ -10,7 +10,9 @@ use http::{HeaderValue, Request};
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
 use keyward_model::limits::{ENCODING_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
-use keyward_outgoing::{Client, Limits, Reach, SendError, Server, Trust, is_untrusted, tls_error};
+use keyward_outgoing::{
+    BodyError, Client, Limits, Reach, SendError, Server, Trust, is_untrusted, tls_error,
+};
 use keyward_proto::rpc;
 use prost::Message;
 use tokio_rustls::rustls::AlertDescription::{CertificateRequired, NoApplicationProtocol};
@@ -136,7 +138,10 @@ async fn read(response: &mut keyward_outgoing::Reply) -> Result<Reply, Status> {
         }));
     };
     let body = response.bytes(MESSAGE_BYTES_MAX).await;
-    let body = body.map_err(|error| Status::unknown(describe(&error)))?;
+    let body = body.map_err(|error| match error {
+        BodyError::TooLong(_) => Status::unknown("length limit exceeded"),
+        BodyError::Broken(error) => Status::unknown(describe(&error)),
+    })?;
     if !head.status.is_success() {
         return Err(typed_status(body));
     }
