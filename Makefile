@@ -210,7 +210,7 @@ advisories: ## Check the dependencies for known vulnerabilities (needs the netwo
 bench: setup-release setup-long ## Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	python3 -B benches/figures.py $(ONLY)
 
-bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails on a regression
+bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails if a target is missed
 	python3 -B benches/figures.py --check quick
 
 bench-s3: build $(BOTO3_VENV)/ready ## Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed
