@@ -185,6 +185,14 @@ def test_concurrent_calls_get_their_own_results_while_keys_are_created(hsm):
         assert all(pool.map(use, range(96)))
 
 
+def test_keys_that_nodes_create_at_once_work_on_all_of_them(hsm):
+    with concurrent.futures.ThreadPoolExecutor(3) as pool:
+        for _ in range(20):
+            for key in list(pool.map(lambda kms: create_key(kms, hsm.store), hsm.nodes)):
+                blob = encrypt(hsm.kms, key)
+                assert [decrypt(kms, blob) for kms in hsm.nodes] == [MESSAGE] * 3
+
+
 def test_keys_cannot_be_extracted(hsm, tmp_path):
     [secret] = hsm.token.objects(hsm.key)
     [private] = [text for text in hsm.token.objects(hsm.create("ECC_NIST_P256")) if text.startswith("Private")]

@@ -8,11 +8,12 @@ use std::sync::{Arc, OnceLock, Weak};
 use std::time::{Duration, Instant};
 
 use keyward_key_store::{Fault, SecretBytes, StoreError};
-use parking_lot::{Mutex, RwLock};
+use parking_lot::Mutex;
 
 use super::error::{logged_out, store_error};
 use super::handles::Handles;
 use super::queue::{Queue, now};
+use super::softhsm::SoftHsm;
 use super::{Place, Result};
 use crate::gcm;
 use crate::module::{Session, Slot, TokenClaim, TokenInfo, TokenUser};
@@ -39,9 +40,7 @@ pub(super) struct Login {
     pub(super) iv: OnceLock<gcm::Iv>,
     /// When the token last failed a good ciphertext in the same way as a forged one.
     pub(super) misjudged_at: Mutex<Option<Instant>>,
-    /// Keeps searches apart from changes. In SoftHSM, a search damages an object that another thread
-    /// is creating. Other tokens have no such lock, since generating a key can take seconds.
-    pub(super) objects: Option<RwLock<()>>,
+    pub(super) softhsm: Option<SoftHsm>,
     _claim: TokenClaim,
 }
 
@@ -145,7 +144,7 @@ impl Place {
             handles: Handles::default(),
             iv: OnceLock::new(),
             misjudged_at: Mutex::default(),
-            objects: info.manufacturer.starts_with("SoftHSM").then(RwLock::default),
+            softhsm: SoftHsm::of(&info),
             _claim: claim,
         });
         logins.retain(|login| login.strong_count() > 0);

@@ -8,6 +8,7 @@
 //! * `queue.rs`: the waiting jobs. `worker.rs` runs them.
 //! * `keys.rs`: generates, lists and destroys keys. `handles.rs` finds them for use.
 //! * `encryption.rs` and `signing.rs`: the uses of a key.
+//! * `softhsm.rs`: the order that searches and changes need in SoftHSM.
 //! * `error.rs`: the fault behind each error of a module.
 
 mod encryption;
@@ -17,6 +18,7 @@ mod keys;
 mod login;
 mod queue;
 mod signing;
+mod softhsm;
 mod threads;
 mod worker;
 

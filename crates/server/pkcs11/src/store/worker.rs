@@ -73,14 +73,16 @@ impl Worker<'_> {
     }
 
     pub(super) fn find(&self, template: &[Attribute]) -> Result<Vec<ObjectHandle>> {
-        let _shared = self.login.objects.as_ref().map(|objects| objects.read());
+        let _alone = self.login.softhsm.as_ref().map(|softhsm| softhsm.objects.lock());
         self.checked(self.session.find_objects(template))
     }
 
     /// Makes a call that creates or destroys objects.
     pub(super) fn change<T>(&self, call: impl FnOnce(&Session) -> Result<T, Error>) -> Result<T> {
-        let _alone = self.login.objects.as_ref().map(|objects| objects.write());
-        self.checked(call(self.session))
+        self.checked(match &self.login.softhsm {
+            Some(softhsm) => softhsm.change(self.session, call)?,
+            None => call(self.session),
+        })
     }
 
     /// Ends the login if the token has ended it. The loss of one session must not fail the calls of the others.
