@@ -175,6 +175,23 @@ def test_a_clock_that_is_ahead_removes_no_audit_record(binary, tmp_path):
         wait_until(lambda: not has_first_record())
 
 
+def test_a_clock_that_was_behind_removes_no_audit_record(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        # The certificates must be older than the wrong time.
+        start_with_clock(site, "5d")
+        until_ahead(site, 120)
+        site.regions.advance_clock(days=8)
+        start_with_clock(site, "5d")
+        key = site.new_key()
+        start_with_clock(site, "2d")
+        config, setting = site.node / "keyward.toml", "[audit]\nkeep_days = 1\n"
+        text = config.read_text()
+        config.write_text(text.replace("[audit]\n", setting) if "[audit]" in text else text + setting)
+        start_with_clock(site, "5d")
+        wait_until(lambda: not any(site.node.glob("data/audit/audit-*00000001.jsonl*")))
+        assert key in site.run("audit query --event CreateKey --output json").stdout
+
+
 def test_backups_from_the_future_neither_displace_nor_hide_others(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         job, blobs = site.job, []

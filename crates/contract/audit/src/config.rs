@@ -69,13 +69,11 @@ pub enum SyncMode {
 
 /// How long segments are kept. The trail removes whole segments, the oldest first, and never the
 /// current one. It records each removal, and waits until the node has committed it
-/// ([`crate::Trail::allow_removal`]). By default it removes none.
+/// ([`crate::Trail::allow_removal`]). By default it removes none. The node decides by age
+/// ([`crate::Trail::release_before`]), because the times in records can be wrong.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Retention {
     /// Maximum size in bytes of all segments together.
     pub bytes: Option<u64>,
-    /// Minimum number of days that a record is kept, by the node's wall clock. A segment is removed
-    /// once all its records are older.
-    pub days: Option<u32>,
 }

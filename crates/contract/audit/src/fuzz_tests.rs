@@ -101,7 +101,7 @@ fn fuzz_audit_records() {
     let samples: Vec<_> = records().into_iter().map(|(line, _)| line).collect();
     fuzz_with(Replay::edits(1000), &samples, |bytes| {
         let line = String::from_utf8_lossy(bytes);
-        drop((event_time(&line), crate::read::time_of(bytes)));
+        std::hint::black_box(event_time(&line));
         let (events, compatible) = (cloudtrail_events(&line), compatible_events(&line));
         assert_eq!(events.is_empty(), compatible.is_empty());
         for event in &compatible {

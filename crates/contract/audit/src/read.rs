@@ -299,12 +299,6 @@ impl FilterFields<'_> {
     }
 }
 
-/// Returns the time of a record as text.
-pub(crate) fn time_of(line: &[u8]) -> Option<String> {
-    let fields: FilterFields<'_> = serde_json::from_slice(line).ok()?;
-    Some(fields.event_time.into_owned())
-}
-
 /// Returns the `eventTime` of a record, without parsing the rest. The order of these texts is the
 /// order of the times.
 #[must_use]

@@ -7,14 +7,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_env::Env;
-use keyward_model::Timestamp;
 
 use crate::config::Retention;
 use crate::error::AuditError;
 use crate::index::compress_indexed;
-use crate::json::{self, Value};
+use crate::json::Value;
 use crate::record::Record;
-use crate::scan::{ScanItem, SegmentScanner};
 use crate::segment;
 use crate::trail::{TrailInner, run_blocking};
 
@@ -49,9 +47,6 @@ struct Removal {
 struct SegmentInfo {
     first: u64,
     bytes: u64,
-    /// The time of its first record, if it has one, in the text format of records. In this format,
-    /// the order of the texts is the order of the times.
-    begins: Option<String>,
 }
 
 /// Decides which segments to remove. This is a pure function. It never removes the last segment.
@@ -59,23 +54,14 @@ struct SegmentInfo {
 fn plan_removal(
     segments: &[SegmentInfo],
     (retention, released): (Retention, u64),
-    now: Timestamp,
 ) -> Option<Removal> {
     let total: u64 = segments.iter().map(|segment| segment.bytes).sum();
-    let oldest_kept = retention.days.map(|days| {
-        let kept_ms = i64::from(days) * Timestamp::DAY_MS;
-        json::iso_8601_text(Timestamp(now.0.saturating_sub(kept_ms)))
-    });
     let mut bytes = 0;
     let mut firsts = Vec::new();
     let mut last = 0;
-    for (at, pair) in segments.windows(2).enumerate() {
+    for pair in segments.windows(2) {
         let too_large = retention.bytes.is_some_and(|max| total - bytes > max);
-        // All records of a segment are older than the first record of any later one. A damaged
-        // segment has no known beginning.
-        let ends = segments[at + 1..].iter().find_map(|later| later.begins.as_ref());
-        let too_old = oldest_kept.as_ref().zip(ends).is_some_and(|(kept, ends)| ends < kept);
-        if !too_large && !too_old && pair[1].first > released {
+        if !too_large && pair[1].first > released {
             break;
         }
         firsts.push(pair[0].first);
@@ -118,8 +104,7 @@ fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
         None if inner.removable() != Default::default() => {
             let segments: Result<Vec<_>, _> =
                 firsts.map(|first| inspect_segment(inner, first)).collect();
-            let now = inner.now().min(*inner.witnessed.lock());
-            if let Some(removal) = plan_removal(&segments?, inner.removable(), now) {
+            if let Some(removal) = plan_removal(&segments?, inner.removable()) {
                 return record_removal(inner, &removal).map(|()| true);
             }
         }
@@ -168,14 +153,8 @@ fn remove(inner: &TrailInner, firsts: impl Iterator<Item = u64>) -> Result<(), A
 fn inspect_segment(inner: &TrailInner, first: u64) -> Result<SegmentInfo, AuditError> {
     let path = segment::path(&inner.config.dir, first);
     let read = || -> io::Result<SegmentInfo> {
-        let (path, file) = segment::open(&*inner.files, &inner.config.dir, first)?;
-        let bytes = file.length()?;
-        let mut scanner = SegmentScanner::new(path, file, first, None);
-        let begins = match scanner.next(true) {
-            Ok(ScanItem::Record(_)) => crate::read::time_of(scanner.line()),
-            Ok(ScanItem::Damage(_) | ScanItem::End) | Err(_) => None,
-        };
-        Ok(SegmentInfo { first, bytes, begins })
+        let (_, file) = segment::open(&*inner.files, &inner.config.dir, first)?;
+        Ok(SegmentInfo { first, bytes: file.length()? })
     };
     read().map_err(AuditError::file("read", path.clone()))
 }
@@ -184,21 +163,13 @@ fn inspect_segment(inner: &TrailInner, first: u64) -> Result<SegmentInfo, AuditE
 mod tests {
     use super::*;
 
-    const DAY: i64 = Timestamp::DAY_MS;
-
-    fn plan_removal(
-        segments: &[SegmentInfo],
-        retention: Retention,
-        now: Timestamp,
-    ) -> Option<Removal> {
-        super::plan_removal(segments, (retention, 0), now)
+    fn plan_removal(segments: &[SegmentInfo], retention: Retention) -> Option<Removal> {
+        super::plan_removal(segments, (retention, 0))
     }
 
     #[test]
     fn only_a_segment_whose_records_are_all_released_is_removed() {
-        let last = |released| {
-            super::plan_removal(&segments(), (Retention::default(), released), Timestamp(0))
-        };
+        let last = |released| super::plan_removal(&segments(), (Retention::default(), released));
         assert_eq!(
             [10, 11, 20, 99].map(|it| last(it).map(|it| it.last)),
             [None, Some(10), Some(10), Some(30)]
@@ -206,52 +177,21 @@ mod tests {
     }
 
     fn segments() -> Vec<SegmentInfo> {
-        (0..4u8)
-            .map(|n| SegmentInfo {
-                first: 1 + 10 * u64::from(n),
-                bytes: 100,
-                begins: Some(json::iso_8601_text(Timestamp(i64::from(n) * DAY))),
-            })
-            .collect()
+        (0..4u8).map(|n| SegmentInfo { first: 1 + 10 * u64::from(n), bytes: 100 }).collect()
     }
 
     #[test]
     fn nothing_is_removed_by_default() {
-        assert_eq!(plan_removal(&segments(), Retention::default(), Timestamp(i64::MAX)), None);
+        assert_eq!(plan_removal(&segments(), Retention::default()), None);
     }
 
     #[test]
     fn the_oldest_segments_are_removed_until_the_rest_fits() {
-        let retention = |bytes| Retention { bytes: Some(bytes), days: None };
-        assert_eq!(plan_removal(&segments(), retention(400), Timestamp(0)), None);
-        let removal = plan_removal(&segments(), retention(250), Timestamp(0)).unwrap();
+        let retention = |bytes| Retention { bytes: Some(bytes) };
+        assert_eq!(plan_removal(&segments(), retention(400)), None);
+        let removal = plan_removal(&segments(), retention(250)).unwrap();
         assert_eq!(removal, Removal { firsts: vec![1, 11], last: 20, bytes: 200 });
-        assert_eq!(
-            plan_removal(&segments(), retention(0), Timestamp(0)).unwrap().firsts,
-            [1, 11, 21]
-        );
-        assert_eq!(plan_removal(&segments()[..1], retention(0), Timestamp(0)), None);
-    }
-
-    #[test]
-    fn a_segment_is_removed_only_when_its_last_record_is_too_old() {
-        let retention = Retention { bytes: None, days: Some(5) };
-        // The second segment begins on day 1, so the first one may contain records up to then.
-        assert_eq!(plan_removal(&segments(), retention, Timestamp(6 * DAY)), None);
-        assert_eq!(
-            plan_removal(&segments(), retention, Timestamp(6 * DAY + 1)).unwrap().firsts,
-            [1]
-        );
-        let mut empty = segments();
-        empty[3].begins = None;
-        let all_old = Timestamp(100 * DAY);
-        assert_eq!(
-            plan_removal(&empty, retention, all_old).unwrap().firsts,
-            [1, 11],
-            "a segment of unknown age is kept"
-        );
-        let mut damaged = segments();
-        damaged[1].begins = None;
-        assert_eq!(plan_removal(&damaged, retention, all_old).unwrap().firsts, [1, 11, 21]);
+        assert_eq!(plan_removal(&segments(), retention(0)).unwrap().firsts, [1, 11, 21]);
+        assert_eq!(plan_removal(&segments()[..1], retention(0)), None);
     }
 }

@@ -124,8 +124,6 @@ pub(crate) struct TrailInner {
     kept_from: AtomicU64,
     /// See [`Trail::release_before`].
     released: AtomicU64,
-    /// See [`Trail::expire_by`].
-    pub(crate) witnessed: Mutex<Timestamp>,
     /// The sequence number of this run's first record.
     opened_at: u64,
     /// The indexes of closed segments, by their ranges of sequence numbers.
@@ -216,7 +214,6 @@ impl Trail {
             removal: Mutex::default(),
             kept_from: AtomicU64::new(0),
             released: AtomicU64::new(0),
-            witnessed: Mutex::new(Timestamp(0)),
             opened_at: head.sequence,
             indexes: Mutex::default(),
             freed: Notify::new(),

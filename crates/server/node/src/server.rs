@@ -448,7 +448,7 @@ async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
         sync: config.audit.sync,
         compress: config.audit.compress,
         budget_bytes: config.audit.budget_bytes,
-        retention: Retention { bytes: config.audit.keep_bytes, days: config.audit.keep_days },
+        retention: Retention { bytes: config.audit.keep_bytes },
         ..TrailConfig::new(config.audit_directory(), id, config.node.region.clone())
     };
     let dir = trail_config.dir.display().to_string();

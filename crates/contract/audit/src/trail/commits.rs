@@ -42,16 +42,7 @@ impl Trail {
         }
     }
 
-    /// Sets the time that has certainly passed. No record is removed for its age without this, because
-    /// this node's clock may be ahead.
-    pub fn expire_by(&self, time: keyward_model::Timestamp) {
-        let before = std::mem::replace(&mut *self.0.witnessed.lock(), time);
-        if before.plus_days(1) <= time {
-            self.0.archive.notify_one();
-        }
-    }
-
-    /// Begins the removal of the records before `first`, because another place has them.
+    /// Begins the removal of the records before `first`, because they are old, or another place has them.
     pub fn release_before(&self, first: u64) {
         if self.0.released.fetch_max(first, Ordering::AcqRel) < first {
             self.0.archive.notify_one();

@@ -321,7 +321,7 @@ fn old_segments_are_removed_after_the_removal_is_committed() {
     let (disk, files) = faulty();
     let dir = Path::new(DIR);
     runtime().block_on(async {
-        let retention = Retention { bytes: Some(20_000), days: None };
+        let retention = Retention { bytes: Some(20_000) };
         let (trail, _) = open(&files, TrailConfig { retention, ..config(dir) });
         for n in 0..100 {
             append(&trail, &n.to_string()).unwrap().await.unwrap();

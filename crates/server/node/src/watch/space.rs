@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_env::{Env, RealEnv};
-use keyward_service::Kms;
+use keyward_service::{Kms, Pruning};
 
 use super::INTERVAL;
 use crate::config::Config;
@@ -13,9 +13,12 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
     while !kms.node().is_stopped() {
         let own = Arc::clone(&config);
         kms.audit().set_in_reserve(RealEnv.blocking(move || crate::reserve::maintain(&own)).await);
-        kms.trails.expire_old();
-        if let Some(days) = config.audit.keep_backed_up_days {
-            kms.trails.release_backed_up(days);
+        for (days, without_backup) in
+            [(config.audit.keep_days, true), (config.audit.keep_backed_up_days, false)]
+        {
+            if let Some(keep_days) = days {
+                kms.trails.release_old(Pruning { keep_days, without_backup });
+            }
         }
         RealEnv.sleep(INTERVAL).await;
     }

@@ -19,18 +19,10 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEEP_DAYS_MAX: u32 = 36_500;
 
 impl<E: Env> Trails<E> {
-    /// Lets the trail remove the segments that are older than its retention.
-    pub fn expire_old(&self) {
-        if let Some(trail) = &self.host.audit.trail {
-            trail.expire_by(self.host.node.witnessed_time());
-        }
-    }
-
-    /// Removes the segments that a backup job has copied, once they are `keep_days` old.
-    pub fn release_backed_up(&self, keep_days: u32) {
+    /// Removes the segments that are old enough.
+    pub fn release_old(&self, pruning: Pruning) {
         if let (Ok(state), Some(trail)) = (self.host.node.admit_now(), &self.host.audit.trail)
-            && let Some(first) =
-                self.first_kept(&state, Pruning { keep_days, without_backup: false })
+            && let Some(first) = self.first_kept(&state, pruning)
         {
             trail.release_before(first);
         }
