@@ -217,10 +217,10 @@ def validate_with_aws_cli(work):
 
 
 def test_export_is_valid_for_aws_cli_and_openssl(region, capsys):
-    # A wrong clock puts records into another hour, so the export has a chain of digests.
+    # Wrong clocks put records into another hour, so the export has a chain of digests.
     since = region.query("--event DescribeKey --limit 2")[1]["eventTime"]
     later = (datetime.datetime.now(datetime.timezone.utc) + datetime.timedelta(hours=1)).isoformat()
-    region.regions.fault("skew", f"{REGION}/3", "--by", "2h")
+    region.regions.fault("skew", REGION, "--by", "2h")
     wait_until(lambda: region.use(3) or region.query(f"--since {later}"))
     region.regions.fault("heal")
     region.use(3)

@@ -1,4 +1,4 @@
-"""All clocks of a Region are wrong, and then right again."""
+"""The clocks of a Region are wrong, and then right again."""
 
 import datetime
 import json
@@ -177,11 +177,11 @@ def test_a_clock_that_is_ahead_removes_no_audit_record(binary, tmp_path):
 
 def test_a_clock_that_was_behind_removes_no_audit_record(binary, tmp_path):
     with protected(binary, tmp_path) as site:
-        # The certificates must be older than the wrong time.
-        start_with_clock(site, "5d")
+        start_with_clock(site, "1s")
+        site.regions.fault("skew", REGION, "--by=5d")
         until_ahead(site, 120)
         site.regions.advance_clock(days=8)
-        start_with_clock(site, "5d")
+        # The second segment ends with a young record, and the third begins with an old time.
         key = site.new_key()
         start_with_clock(site, "2d")
         config, setting = site.node / "keyward.toml", "[audit]\nkeep_days = 1\n"
@@ -190,6 +190,25 @@ def test_a_clock_that_was_behind_removes_no_audit_record(binary, tmp_path):
         start_with_clock(site, "5d")
         wait_until(lambda: not any(site.node.glob("data/audit/audit-*00000001.jsonl*")))
         assert key in site.run("audit query --event CreateKey --output json").stdout
+
+
+def test_one_wrong_clock_hides_no_call_from_a_search_by_time(binary):
+    with Regions(binary, "--nodes=3", names=[REGION]) as regions:
+        site, now = Site(regions, REGION), datetime.datetime.now(datetime.UTC)
+        since, until = (f"{now + datetime.timedelta(hours=hours):%FT%TZ}" for hours in (-1, 1))
+        node = next(node["Node"] for node in site("cluster status")["Nodes"] if not node["Leader"])
+        endpoint = site.env["KEYWARD_ENDPOINTS"].split(",")[node - 1]
+
+        def hours_off():
+            return round((site("cluster status")["Nodes"][node - 1]["ClockOffMs"] or 0) / 3_600_000)
+
+        for hours in (-48, 48):
+            key = site("key create")["KeyId"]
+            regions.fault("skew", f"{REGION}/{node}", f"--by={hours}h")
+            wait_until(lambda hours=hours: hours_off() == hours)
+            site(f"key data-key {key} --endpoint {endpoint}")
+            search = f"--event GenerateDataKey --since {since} --until {until} --output json"
+            assert all(key in site.run(f"audit {how} {search}").stdout for how in ["query", "events"])
 
 
 def test_backups_from_the_future_neither_displace_nor_hide_others(binary, tmp_path):

@@ -61,8 +61,7 @@ pub enum EventType<'a> {
 /// `additionalEventData.keyward`.
 #[derive(Clone, Copy, Debug)]
 pub struct Record<'a> {
-    /// When the event happened, on the node's wall clock. Records are ordered by sequence number,
-    /// not by time.
+    /// When the event happened. Records are ordered by sequence number, not by time.
     pub time: Timestamp,
     /// The Region.
     pub region: &'a Region,

@@ -92,7 +92,8 @@ pub struct Trail(Arc<TrailInner>);
 pub(crate) struct TrailInner {
     pub(crate) config: TrailConfig,
     pub(crate) files: Arc<dyn Files>,
-    wall_now_ms: Box<dyn Fn() -> i64 + Send + Sync>,
+    /// See [`Trail::set_clock`].
+    clock: Mutex<Box<dyn Fn() -> Timestamp + Send>>,
     boot_now: Box<dyn Fn() -> Duration + Send + Sync>,
     /// Lock order: a budget before `queue`.
     budgets: Budgets,
@@ -193,7 +194,7 @@ impl Trail {
             later: Notify::new(),
             config,
             files,
-            wall_now_ms: Box::new(move || clock.wall_now_ms()),
+            clock: Mutex::new(Box::new(move || Timestamp(clock.wall_now_ms()))),
             boot: u64::from_be_bytes(boot),
             ring,
             queue: Mutex::new(Queue {
@@ -349,6 +350,17 @@ impl Trail {
             Ok(None) | Err(_) => Err(AuditError::Closed),
         }
     }
+
+    /// Replaces the wall clock, for the records that the trail writes itself.
+    pub fn set_clock(&self, clock: impl Fn() -> Timestamp + Send + 'static) {
+        *self.0.clock.lock() = Box::new(clock);
+    }
+
+    /// Returns the time of that clock.
+    #[must_use]
+    pub fn now(&self) -> Timestamp {
+        self.0.now()
+    }
 }
 
 impl Drop for Trail {
@@ -359,7 +371,7 @@ impl Drop for Trail {
 
 impl TrailInner {
     pub(crate) fn now(&self) -> Timestamp {
-        Timestamp((self.wall_now_ms)())
+        self.clock.lock()()
     }
 
     pub(crate) fn append(

@@ -203,7 +203,7 @@ impl Audit {
     ) -> Result<(), KmsError> {
         let Some(trail) = &self.trail else { return Ok(()) };
         let arns = [key_arn];
-        let record = self.event_record(name, Timestamp(env.wall_now_ms()), &arns, details);
+        let record = self.event_record(name, trail.now(), &arns, details);
         let written = trail.append_and_wait(env, |trail| trail.append(&record)).await;
         written.map_err(|error| audit_failed(&error, false))
     }

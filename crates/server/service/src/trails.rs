@@ -9,6 +9,7 @@ mod removal;
 use std::sync::Arc;
 
 use keyward_env::Env;
+use keyward_model::Timestamp;
 use parking_lot::Mutex;
 
 use crate::host::Host;
@@ -32,6 +33,14 @@ pub struct Trails<E: Env> {
 
 impl<E: Env> Trails<E> {
     pub(crate) fn new(host: &Arc<Host<E>>, searches: &Arc<Searches<E>>) -> Arc<Self> {
+        if let Some(trail) = &host.audit.trail {
+            // The trail's tasks must not keep the node's store open.
+            let (node, env) = (Arc::downgrade(&host.node), host.env().clone());
+            trail.set_clock(move || {
+                node.upgrade()
+                    .map_or_else(|| Timestamp(env.wall_now_ms()), |node| node.record_time())
+            });
+        }
         Arc::new(Self {
             host: Arc::clone(host),
             searches: Arc::clone(searches),

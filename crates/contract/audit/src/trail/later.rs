@@ -47,7 +47,7 @@ impl Trail {
     /// The error that the trail is failing with.
     pub fn count(&self, record: &Record<'_>) -> Result<AppendFuture, AuditError> {
         self.check()?;
-        if self.0.budgets.count(&CountedCall::of(record), (self.0.boot_now)(), self.0.now()) {
+        if self.0.budgets.count(&CountedCall::of(record), (self.0.boot_now)(), record.time) {
             self.0.later.notify_one();
         }
         Ok(AppendFuture { trail: None, sequence: 0, bytes: 0 })

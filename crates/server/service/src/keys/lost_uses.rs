@@ -55,7 +55,7 @@ fn parse_uuid(text: &str) -> Option<[u8; 16]> {
 }
 
 /// Returns the keys and the use in a record of a successful cryptographic operation. The time is
-/// that of the node's clock.
+/// that of the record.
 fn parse_use(line: &str) -> Option<(Vec<KeyId>, KeyUse)> {
     let record: Record<'_> = serde_json::from_str(line).ok()?;
     let operation = Operation::named(&record.event_name)

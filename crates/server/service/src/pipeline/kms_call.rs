@@ -8,7 +8,7 @@ use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
 use keyward_audit::{Record, UserIdentity, Value};
 use keyward_env::sabotage::{Bug, on};
 use keyward_env::{Env, RealEnv};
-use keyward_model::{KeyArn, KmsError, Timestamp, key_arn};
+use keyward_model::{KeyArn, KmsError, key_arn};
 use keyward_quota::Pool;
 use keyward_raft::BoxFuture;
 use keyward_state::{KeyUse, RegionVersion, State};
@@ -308,7 +308,7 @@ impl<E: Env> Kind<E> for Call {
             [("keyId", first.into()), ("deletionDate", date), ("grantId", created_grant)];
         let key_store = self.request.key_store.get().map(ToString::to_string);
         let elements = result.ok().and_then(elements_of);
-        let now = Timestamp(kms.host.env().wall_now_ms());
+        let now = kms.host.node.record_time();
         with_parameters(&self.request, |parameters| {
             let region = &kms.host.audit.region;
             let record =

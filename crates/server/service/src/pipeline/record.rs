@@ -9,7 +9,7 @@ use std::sync::{Arc, OnceLock};
 
 use keyward_audit::{AppendFuture, AuditError, EventSource, Pair, Record, Trail, UserIdentity};
 use keyward_env::Env;
-use keyward_model::{KmsError, Timestamp};
+use keyward_model::KmsError;
 use keyward_state::Author;
 
 use super::Kind;
@@ -323,7 +323,7 @@ impl<E: Env> Kms<E> {
     ) -> Record<'a> {
         let identity =
             caller.map_or(UserIdentity::Unknown, |caller| UserIdentity::Principal(&caller.actor));
-        let now = Timestamp(self.host.env().wall_now_ms());
+        let now = self.host.node.record_time();
         traced(Record::operator_call(name, !changes, now, &self.host.audit.region, identity), trace)
     }
 }

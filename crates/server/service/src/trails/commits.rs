@@ -177,7 +177,7 @@ impl<E: Env> Trails<E> {
             .get(&self.host.node.id())
             .cloned()
             .unwrap_or_default();
-        let now = Timestamp(env.wall_now_ms());
+        let now = self.host.node.record_time();
         let compared = env.blocking(move || {
             let progress = compare(&files, &chain)?;
             let adopted_calls = calls_after(&files, progress.committed.head.sequence, now)?;
