@@ -76,6 +76,32 @@ def test_tokens_are_named_with_the_claim_that_limits_their_owner(people):
     ]
 
 
+def test_a_role_is_shown_with_those_who_reach_it_through_another(people):
+    def role(name, trusted):
+        return people.iam.create_role(RoleName=name, AssumeRolePolicyDocument=trust({"AWS": trusted}))["Role"]["Arn"]
+
+    outer = role("outer", "*")
+    inner, closed = role("inner", outer), role("closed", people.author.arn)
+    decrypts = policy(allow("kms:Decrypt"))
+    request = asks(people.iam.put_role_policy, RoleName="inner", PolicyName="use", PolicyDocument=decrypts)
+    [affected] = reviewed(people, request)["Affected"]
+    assert {"*", outer} <= set(affected["Assumers"]["Names"]) and not affected["Assumers"]["IsPartial"]
+    line, page = views(people, request)
+    assert f"everybody can assume {inner}" in line and "Everybody in any other account can assume this role" in page
+    people.approver(f"approval deny {request}")
+
+    session = inner.replace(":iam:", ":sts:").replace(":role/", ":assumed-role/") + "/job"
+    request = people.author.asks("key create --policy -", stdin=policy(allow("kms:*", to=[session, people.author.arn])))
+    assert [it.get("Assumers") for it in reviewed(people, request)["Affected"]] == [None, affected["Assumers"]]
+    people.approver(f"approval deny {request}")
+
+    new, command = policy(allow("kms:Decrypt", to=[inner, closed])), f"policy preview {people.key} -"
+    found = {row["Arn"]: row.get("Assumers") for row in people.author(command, stdin=new)["Changes"]}
+    assert found[inner] == affected["Assumers"] and found[closed]["Names"] == [people.author.arn]
+    assert found[people.author.arn] is None
+    assert f"everybody can assume {inner}" in people.author.run(command, stdin=new).stdout
+
+
 def test_only_requests_whose_policy_has_changed_end(people):
     def put(name, action):
         return {"RoleName": "app", "PolicyName": name, "PolicyDocument": policy(allow(action))}

@@ -77,6 +77,19 @@ pub struct Affected {
     pub effect: Effect,
     /// An ARN, `*` for everybody, or the subject and the provider of tokens.
     pub name: String,
+    /// For a role, those who get the same by assuming it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub assumers: Option<Assumers>,
+}
+
+/// Those who can assume a role, also through other roles.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "PascalCase")]
+pub struct Assumers {
+    /// The first of them, in the form of [`Affected::name`].
+    pub names: Vec<String>,
+    /// Whether there may be others.
+    pub is_partial: bool,
 }
 
 /// What a new policy means for somebody.

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use keyward_model::ground::Ground;
 
-use crate::request_review::Warning;
+use crate::request_review::{Assumers, Warning};
 
 objects! {
     /// The parameters with which SimulateRequest repeats a decision.
@@ -134,7 +134,7 @@ objects! {
         changed: Vec<String>,
         last_hours: BTreeMap<String, String>,
         calls_of: Option<String>,
-    }
+    } + if_any { assumers: Assumers }
 
     Preview {
         key_arn: String,

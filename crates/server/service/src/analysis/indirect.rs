@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 
 use keyward_api::Operation;
+use keyward_api::request_review::Assumers;
 use keyward_api::responses::AblePrincipal;
 use keyward_policy::{GrantUse, Reach, TrustedSubject};
 use keyward_state::{Entity, Key};
@@ -16,6 +17,8 @@ use crate::access::authorize::{Check, Requester};
 
 /// The most subjects that are listed for a role.
 const WEB_IDENTITIES_MAX: usize = 200;
+/// The most principals, and the most tokens, that a row names as able to assume its role.
+pub(super) const ASSUMERS_MAX: usize = 20;
 const ASSUME_ROLE: &str = "sts:AssumeRole";
 
 /// What no answer about access covers.
@@ -90,6 +93,16 @@ impl<'a> Roles<'a> {
             .filter_map(|step| self.role_of(step.requester)?.trust.as_ref());
         let trusted = policies.flat_map(|trust| trust.document.policy().trusted_subjects());
         trusted.map(token_name).collect()
+    }
+
+    /// Returns who else gets what the requester of `check` gets. `None` if nobody does.
+    pub(super) fn assumers(&self, check: &Check<'_>) -> Option<Assumers> {
+        let steps = self.steps_to(check);
+        let kinds = [self.names(&steps), self.trusted_tokens(check, &steps)];
+        let is_partial = kinds.iter().any(|kind| kind.len() > ASSUMERS_MAX);
+        let names: Vec<_> =
+            kinds.into_iter().flat_map(|kind| kind.into_iter().take(ASSUMERS_MAX)).collect();
+        (!names.is_empty()).then_some(Assumers { names, is_partial })
     }
 
     /// Returns the members of a response that say who can pass `check` by assuming its role.

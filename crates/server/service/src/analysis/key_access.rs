@@ -17,7 +17,7 @@ use keyward_state::Key;
 use self::calls::KeyCalls;
 use self::subjects::Subject;
 use super::Analyses;
-use super::indirect::{NOT_INCLUDED, Roles};
+use super::indirect::{ASSUMERS_MAX, NOT_INCLUDED, Roles};
 use super::policies::{Analysis, SEARCH_TIME, kms_actions};
 use crate::access::authorize::conditions::NO_CONTEXT;
 use crate::access::authorize::{Check, Requester, spellings};
@@ -26,8 +26,6 @@ use crate::resolve::{self, KeyResolver};
 
 /// The most reasons in a row.
 const REASONS_MAX: usize = 8;
-/// The most principals, and the most tokens, that a row names as able to assume its role.
-const ASSUMERS_MAX: usize = 20;
 
 /// An operation, and one of the actions that it needs.
 pub(super) type KeyAction = (Operation, &'static str);

@@ -17,6 +17,7 @@ use keyward_state::BoundPolicy;
 
 use self::comparison::{Change, Version};
 use super::Analyses;
+use super::indirect::Roles;
 use super::key_access::calls::KeyCalls;
 use super::key_access::subjects::Subject;
 use super::key_access::{KeyAction, Target, reach_of};
@@ -111,7 +112,8 @@ impl Analysis {
                     && check.link_denial().is_none()
                     && reach_of(&check.request()).0 != Reach::Never
             });
-        let row = |subject: &Subject<'_>| self.changes(target, subject, &versions);
+        let roles = Roles::new(self);
+        let row = |subject: &Subject<'_>| self.changes(target, &roles, subject, &versions);
         let (changes, marker, searched) = self.page_of('v', &subjects, row)?;
         let (since, not_covered) = KeyCalls::coverage(calls);
         Ok(Preview {
@@ -131,6 +133,7 @@ impl Analysis {
     fn changes(
         &self,
         target: &Target,
+        roles: &Roles<'_>,
         subject: &Subject<'_>,
         versions: &[Version<'_>; 2],
     ) -> Option<AccessChange> {
@@ -170,6 +173,11 @@ impl Analysis {
             changed,
             last_hours,
             calls_of: subject.calls_of.map(str::to_owned),
+            // The link of an assumer limits keys, and no single action on them.
+            assumers: subject
+                .requesters
+                .iter()
+                .find_map(|one| roles.assumers(&target.check(one, PUT_POLICY))),
         })
     }
 

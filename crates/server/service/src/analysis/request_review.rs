@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use keyward_api::ActionResponse;
 use keyward_api::Operation;
 use keyward_api::request_review::{
-    Affected, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
+    Affected, Assumers, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
 };
 use keyward_env::Env;
 use keyward_model::{EntityKind, KmsError};
@@ -15,7 +15,7 @@ use keyward_state::{Approval, Document, Entity, PolicyChange};
 use serde_json::Value as Json;
 
 use super::Analyses;
-use super::indirect::token_name;
+use super::indirect::{Roles, token_name};
 use super::key_access::Target;
 use super::key_access::calls::KeyCalls;
 use super::lint::{Linter, warning};
@@ -26,6 +26,8 @@ use crate::keys::Keys;
 
 /// The most names in a list.
 const NAMES_MAX: usize = 200;
+/// For this many roles of a policy, the assumers are searched even on a slow node.
+const ROLES_MIN: usize = 5;
 
 impl<E: Env> Analyses<E> {
     pub(crate) async fn review_request(
@@ -64,7 +66,7 @@ impl<E: Env> Analyses<E> {
 }
 
 fn with_effect(effect: Effect, names: impl IntoIterator<Item = String>) -> BTreeSet<Affected> {
-    names.into_iter().map(|name| Affected { effect, name }).collect()
+    names.into_iter().map(|name| Affected { effect, name, assumers: None }).collect()
 }
 
 /// Returns the principals in the Allows of a valid policy. Those with `NotPrincipal` name everybody.
@@ -121,6 +123,7 @@ impl Analysis {
             }
             _ => self.state.policy_changes(request),
         };
+        let roles = Roles::new(self);
         let review = |change: &PolicyChange<'_>| {
             let (warnings, affected) = self.judge(request, change).unwrap_or_else(|error| {
                 (vec![warning("invalid", "policy", &error.message)], BTreeSet::new())
@@ -131,10 +134,31 @@ impl Analysis {
                 new: change.new.map(str::to_owned),
                 warnings,
                 unlisted: affected.len().saturating_sub(NAMES_MAX),
-                affected: affected.into_iter().take(NAMES_MAX).collect(),
+                affected: self.with_assumers(&roles, affected.into_iter().take(NAMES_MAX)),
             }
         };
         self.until_late(&changes).map(review).collect()
+    }
+
+    /// A review has no pages, so it marks the roles for which no time is left.
+    fn with_assumers(
+        &self,
+        roles: &Roles<'_>,
+        all: impl Iterator<Item = Affected>,
+    ) -> Vec<Affected> {
+        let mut searched = 0;
+        let mut assumers = |name: &str| {
+            let sessions = self.sessions(&BTreeSet::from([name])).collect::<Vec<_>>();
+            let named = roles.all.iter().filter(|one| one.identity.arn() == name).chain(&sessions);
+            named.filter(|one| roles.role_of(one).is_some()).find_map(|role| {
+                searched += 1;
+                match searched <= ROLES_MIN || self.has_time() {
+                    true => roles.assumers(&role.identity_check(Operation::ListKeys.action(), "*")),
+                    false => Some(Assumers { names: Vec::new(), is_partial: true }),
+                }
+            })
+        };
+        all.map(|one| Affected { assumers: assumers(&one.name), ..one }).collect()
     }
 
     /// Fails if the call would fail too.

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use keyward_api::actions::{Takes, calls, parameters as p};
+use keyward_api::request_review::Assumers;
 use keyward_api::responses::{AccessChange, AccessRow, AllowedAction, Preview, Searched};
 use keyward_model::{AccountId, Timestamp};
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
@@ -109,6 +110,16 @@ pub(super) fn shown_name(arn: &str) -> &str {
     if arn == "*" { "everybody" } else { arn }
 }
 
+pub(super) fn print_assumers(role: &str, assumers: Option<&Assumers>) {
+    let Some(assumers) = assumers else { return };
+    for name in &assumers.names {
+        outln!("{} can assume {role}", shown_name(name).replace(char::is_control, " "));
+    }
+    if assumers.is_partial {
+        outln!("others may be able to assume {role}: see its trust policy");
+    }
+}
+
 /// Returns the name of an action, with a mark if it is conditional.
 fn marked(action: &AllowedAction) -> String {
     let name = action.action.trim_start_matches("kms:");
@@ -196,6 +207,9 @@ pub(super) fn print_preview(format: Format, found: &Preview) {
             let rows: Vec<_> = changes.iter().flat_map(change_rows).collect();
             let columns = ["Principal", "Change", "Action", "LastCalledHour"];
             print_list(format, "Changes", &columns, &rows);
+            for change in changes {
+                print_assumers(&change.arn, change.assumers.as_ref());
+            }
         }
     }
 }

@@ -4,7 +4,7 @@ use keyward_api::request_review::{DeletionReview, PolicyReview, RequestReview};
 use keyward_terminal::output::{Format, outln, print_fields, print_list};
 use serde_json::json;
 
-use super::key_access::{cell, shown_name};
+use super::key_access::{cell, print_assumers, shown_name};
 use super::policy_review::{self, changed_lines};
 
 pub(super) fn print(review: &RequestReview) {
@@ -26,6 +26,9 @@ fn print_policy(review: &PolicyReview) {
     print_list(Format::Table, "", &["Principal", "Change"], &Vec::from_iter(rows));
     if review.unlisted > 0 {
         outln!("and {} more", review.unlisted);
+    }
+    for one in &review.affected {
+        print_assumers(&one.name, one.assumers.as_ref());
     }
 }
 

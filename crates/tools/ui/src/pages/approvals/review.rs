@@ -8,7 +8,7 @@ use maud::{Markup, html};
 use super::Approval;
 use crate::html::{Tone, card, notice, or_why, principal, prose, table};
 use crate::pages::key::deletion::{recent_users, reviewed};
-use crate::pages::key::policy::{changed_lines, changes, effects};
+use crate::pages::key::policy::{assumers, changed_lines, changes, effects};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -57,10 +57,12 @@ fn policy(review: &PolicyReview) -> Markup {
             (changed_lines(present, new))
         }
     };
-    let rows = review
-        .affected
-        .iter()
-        .map(|it| vec![principal(&it.name, None), html! { (it.effect.text()) }]);
+    let rows = review.affected.iter().map(|it| {
+        vec![
+            principal(&it.name, None),
+            html! { (it.effect.text()) (assumers(it.assumers.as_ref())) },
+        ]
+    });
     let affected = html! {
         @if review.affected.is_empty() { p.muted { "No existing principal is listed." } }
         @else { (table(&["Principal", "Change"], rows)) }

@@ -16,6 +16,7 @@ use self::document::{digest, editable, with_plain_breaks};
 use self::findings::{Finding, Findings};
 use self::form::{BYPASS, Draft, Form, OPENED, POLICY, REVIEWED, Review, SAVE};
 use self::impact::Impact;
+pub(crate) use self::impact::assumers;
 use super::listing::{Mark, listing, statement_lines};
 use super::{Key, Tab};
 use crate::actor::May;

@@ -1,6 +1,7 @@
 //! Who gains and who loses which access through a new policy.
 
 use keyward_api::actions::{calls, parameters as p};
+use keyward_api::request_review::Assumers;
 use keyward_api::responses::{AccessChange, Preview};
 use keyward_commands::Request;
 use maud::{Markup, html};
@@ -159,6 +160,17 @@ fn one(visit: &Visit, key: &Key, change: &AccessChange) -> Markup {
                     @if !all.is_empty() { span.label { (name) } (chips(&all, tone)) }
                 }
             }
+            (assumers(change.assumers.as_ref()))
+        }
+    }
+}
+
+/// Names those who get the same as a role.
+pub(crate) fn assumers(found: Option<&Assumers>) -> Markup {
+    html! {
+        @if let Some(found) = found {
+            @for name in &found.names { div.small { (principal(name, None)) " can assume this role." } }
+            @if found.is_partial { div.small { "Others may be able to assume it: see its trust policy." } }
         }
     }
 }
