@@ -201,7 +201,7 @@ fn session_hint(error: &DetailedError) -> Option<&'static str> {
         }
         None if is_of_aws_port => {
             "check that the endpoints (--endpoint, KEYWARD_ENDPOINTS or AWS_ENDPOINT_URL) are the \
-             nodes' AWS ports, and whether the nodes are running"
+             nodes' AWS ports, and whether the nodes are running. On a slow link, raise --timeout"
         }
         None if has_no_session => "check --web-identity-token-file (AWS_WEB_IDENTITY_TOKEN_FILE)",
         _ => return None,
@@ -298,7 +298,7 @@ impl From<DetailedError> for Failure {
             ),
             None => Some(
                 "check the endpoints (--endpoint or KEYWARD_ENDPOINTS), and whether the nodes are \
-                 running",
+                 running. On a slow link, raise --timeout",
             ),
             _ => None,
         };

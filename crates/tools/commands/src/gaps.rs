@@ -22,7 +22,10 @@ impl Strictness {
         if gaps.is_empty() || !self.strict {
             return Ok(());
         }
-        Err(Failure::new("the result is incomplete: see the warnings")
-            .next("choose another period, or omit --strict"))
+        let next = match gaps.iter().all(|gap| gap.since.is_some() || gap.until.is_some()) {
+            true => "choose another period, or omit --strict",
+            false => "omit --strict to accept it",
+        };
+        Err(Failure::new("the result is incomplete: see the warnings").next(next))
     }
 }

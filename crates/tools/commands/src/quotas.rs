@@ -1,7 +1,6 @@
 //! `keyward quota`: limits the calls of an account, a principal or a custom key store.
 
 use clap::{Args, Subcommand};
-
 use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, print_done, print_fields, print_list};

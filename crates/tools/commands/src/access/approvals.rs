@@ -152,7 +152,7 @@ async fn find(actions: &Actions, id: &str) -> Result<OpenRequest, Failure> {
     let approval = all.iter().find(|one| one.approval_id == id).ok_or_else(|| {
         Failure::new(format!("you can see no request {id}"))
             .with_exit(Exit::Rejected)
-            .next("see `keyward approval list`. A request also ends when it expires, or a policy that it shows changes")
+            .next("see `keyward approval list`. A request ends when it is used, expires, or a policy that it shows changes. Only operators see those of operators and of other accounts")
     })?;
     Ok(approval.clone())
 }
