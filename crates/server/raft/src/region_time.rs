@@ -75,6 +75,8 @@ pub(crate) struct RegionTime {
     /// How far Region time is ahead of the clocks of a majority. Zero unless they agree, and the
     /// difference is more than [`CLOCK_OFFSET_MAX_MS`].
     pub(crate) lead_ms: AtomicI64,
+    /// This node's wall clock minus its boot clock, when it last agreed with the Region.
+    confirmed_offset_ms: AtomicI64,
     inner: Mutex<TermClocks>,
     /// The milliseconds of each gap that the log lacks, by the boot clock at its end.
     pub(crate) new_gaps: Mutex<BTreeMap<Duration, i64>>,
@@ -89,6 +91,7 @@ impl Default for RegionTime {
         Self {
             offset_from_boot_ms: AtomicI64::new(UNKNOWN),
             lead_ms: AtomicI64::new(0),
+            confirmed_offset_ms: AtomicI64::new(UNKNOWN),
             inner: Mutex::default(),
             new_gaps: Mutex::default(),
         }
@@ -138,6 +141,29 @@ impl RegionTime {
     /// leader from a majority's clocks.
     pub(crate) fn is_known(&self) -> bool {
         self.offset_from_boot_ms.load(Ordering::Relaxed) != UNKNOWN
+    }
+
+    /// Returns the time of the majority, if `wall_ms` differs both from that and from Region time.
+    fn contradiction(&self, wall_ms: i64, boot: Duration) -> Option<i64> {
+        let region = self.now(boot)?;
+        let majority = region.saturating_sub(self.lead_ms.load(Ordering::Relaxed));
+        let differs = |time: i64| time.abs_diff(wall_ms) > CLOCK_OFFSET_MAX_MS.unsigned_abs();
+        (differs(region) && differs(majority)).then_some(majority)
+    }
+
+    pub(crate) fn confirm_own_clock(&self, wall_ms: i64, boot: Duration) {
+        if self.is_known() && self.contradiction(wall_ms, boot).is_none() {
+            self.confirmed_offset_ms.store(wall_ms.saturating_sub(millis(boot)), Ordering::Relaxed);
+        }
+    }
+
+    /// Corrects a reading of this node's wall clock. Of two voters, the slow one holds Region time back.
+    /// So the result is never before the last confirmed reading, continued by the boot clock.
+    pub(crate) fn corrected(&self, wall_ms: i64, boot: Duration) -> i64 {
+        self.contradiction(wall_ms, boot).map_or(wall_ms, |majority| {
+            majority
+                .max(self.confirmed_offset_ms.load(Ordering::Relaxed).saturating_add(millis(boot)))
+        })
     }
 
     /// Sets the Region time that a leader returned to a request sent at `requested_at`.
@@ -287,6 +313,24 @@ mod tests {
 
     fn record(time: &RegionTime, term: u64, node: NodeId, wall_ms: i64, now_ms: u64) {
         time.record_clock(leader(term), node, wall_ms, Duration::from_millis(now_ms));
+    }
+
+    #[test]
+    fn a_wrong_clock_is_corrected_and_a_right_one_is_not_held_back() {
+        const HOUR: i64 = 3_600_000;
+        let (time, base, later) = (RegionTime::default(), 100 * HOUR, Duration::from_secs(60));
+        time.confirm_own_clock(base + HOUR, Duration::ZERO);
+        assert_eq!(time.corrected(base + HOUR, Duration::ZERO), base + HOUR);
+        time.set_from_leader(base, Duration::ZERO);
+        let corrected = |boot| {
+            [-HOUR, 0, HOUR].map(|off| time.corrected(base + millis(boot) + off, boot) - base)
+        };
+        assert_eq!(corrected(Duration::ZERO), [0; 3]);
+        time.confirm_own_clock(base, Duration::ZERO);
+        // Region time stands still.
+        time.set_from_leader(base, later);
+        time.confirm_own_clock(base + HOUR, later);
+        assert_eq!(corrected(later), [60_000; 3]);
     }
 
     #[test]

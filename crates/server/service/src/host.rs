@@ -173,7 +173,7 @@ impl<E: Env> Host<E> {
             let mut details: Vec<Pair<'_>> =
                 details.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
             details.extend(failure.map(|_| ("outcomeUnknown", Value::Bool(true))));
-            self.audit.event(name, self.node.wall_now(), "", &details);
+            self.audit.event(name, self.node.record_time(), "", &details);
         }
     }
 
@@ -187,7 +187,7 @@ impl<E: Env> Host<E> {
     ) {
         let (Some(facts), Some(key)) = (&state.region, state.key(&key)) else { return };
         let arn = key_arn(&facts.region, key.account, key.id);
-        self.audit.event(name, self.node.wall_now(), &arn, details);
+        self.audit.event(name, self.node.record_time(), &arn, details);
     }
 
     /// Returns the state once this node has applied the call's change.

@@ -34,6 +34,7 @@ impl<E: Env> Node<E> {
             let now = self.env.boot_now();
             self.leases.tick(now);
             self.follow_clocks();
+            self.time.confirm_own_clock(self.env.wall_now_ms(), self.env.boot_now());
             self.transfer_if_clock_is_wrong();
             self.transfer_if_removed();
             self.transfer_if_unreachable();

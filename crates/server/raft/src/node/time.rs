@@ -63,14 +63,10 @@ impl<E: Env> Node<E> {
         }))
     }
 
-    /// Returns the time for an audit record. This node's clock is more exact than Region time, so it
-    /// counts unless it differs both from that and from the clocks of a majority.
+    /// Returns the time for an audit record: this node's clock, unless that is known to be wrong.
     #[must_use]
     pub fn record_time(&self) -> Timestamp {
-        let (own, region) = (self.env.wall_now_ms(), self.wall_now().0);
-        let majority = region.saturating_sub(self.time_lead_ms());
-        let is_near = |other: i64| own.abs_diff(other) <= CLOCK_OFFSET_MAX_MS.unsigned_abs();
-        Timestamp(if is_near(region) || is_near(majority) { own } else { majority })
+        Timestamp(self.time.corrected(self.env.wall_now_ms(), self.env.boot_now()))
     }
 
     /// Returns how far Region time is ahead of the clocks of a majority, if that is more than a few

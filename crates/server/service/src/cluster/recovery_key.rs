@@ -140,7 +140,7 @@ impl<E: Env> Cluster<E> {
                 ("recoveryKeyFingerprint", recipient.as_str().into()),
                 ("domainKeys", keys.as_str().into()),
             ];
-            host.audit.event("ExportToRecoveryKey", host.now(), "", &details);
+            host.audit.event("ExportToRecoveryKey", host.node.record_time(), "", &details);
         });
         Ok(Some(Recipient { public_key, authority, endorsement, record }))
     }

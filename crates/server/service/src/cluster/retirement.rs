@@ -138,7 +138,7 @@ impl<E: Env> Cluster<E> {
             return Err("this node still serves, or is in another history of the Region".to_owned());
         }
         let erase = Arc::clone(self.eraser.get().ok_or("this node cannot erase its data")?);
-        self.host.audit.event("EraseNodeData", self.host.now(), "", &[]);
+        self.host.audit.event("EraseNodeData", self.host.node.record_time(), "", &[]);
         env.blocking(move || erase()).await.map_err(|error| error.to_string())?;
         self.is_erased.store(true, Ordering::Relaxed);
         node.retire();

@@ -73,7 +73,7 @@ impl<E: Env> Trails<E> {
         trail
             .append(&Record::service_event(
                 name,
-                self.host.now(),
+                self.host.node.record_time(),
                 &self.host.audit.region,
                 &details,
             ))

@@ -35,7 +35,7 @@ impl<E: Env> Trails<E> {
         self.record_authors();
         let mut recorded = self.recorded_changes.lock();
         let (state, members, now) =
-            (self.host.node.state(), self.host.node.members(), self.host.node.wall_now());
+            (self.host.node.state(), self.host.node.members(), self.host.node.record_time());
         for deleted in recorded.deletions.into_iter().flat_map(|last| state.deleted_after(last)) {
             let arn = key_arn(&self.host.audit.region, deleted.account, deleted.key);
             self.host.audit.event(
