@@ -154,25 +154,63 @@ def test_a_deletion_waits_for_the_rest_of_its_period_after_a_jump(binary, tmp_pa
         wait_until(lambda: not site("key list")["Keys"])
 
 
+def keep_days(site, days):
+    config, setting = site.node / "keyward.toml", f"[audit]\nkeep_days = {days}\n"
+    text = config.read_text()
+    config.write_text(text.replace("[audit]\n", setting) if "[audit]" in text else text + setting)
+
+
+def has_first_record(site):
+    """Looks after the node has committed several heads."""
+    for _ in range(4):
+        applied = site("cluster status")["Nodes"][0]["Applied"]
+        wait_until(lambda applied=applied: site("cluster status")["Nodes"][0]["Applied"] > applied)
+    return any(site.node.glob("data/audit/audit-*00000001.jsonl*"))
+
+
 def test_a_clock_that_is_ahead_removes_no_audit_record(binary, tmp_path):
     with protected(binary, tmp_path) as site:
-        config, setting = site.node / "keyward.toml", "[audit]\nkeep_days = 1\n"
-        text = config.read_text()
-        config.write_text(text.replace("[audit]\n", setting) if "[audit]" in text else text + setting)
-
-        def has_first_record():
-            for _ in range(4):
-                applied = site("cluster status")["Nodes"][0]["Applied"]
-                wait_until(lambda applied=applied: site("cluster status")["Nodes"][0]["Applied"] > applied)
-            return any(site.node.glob("data/audit/audit-*00000001.jsonl*"))
-
+        keep_days(site, 1)
         # Each start begins a segment.
         start_with_clock(site, "1s")
         start_with_clock(site, "2d")
         until_ahead(site, 48)
-        assert has_first_record()
+        assert has_first_record(site)
         site.regions.advance_clock(days=8)
-        wait_until(lambda: not has_first_record())
+        wait_until(lambda: not has_first_record(site))
+
+
+def test_a_jump_does_not_age_audit_records_after_a_week_either(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        keep_days(site, 10)
+        start_with_clock(site, "1s")
+        assert has_first_record(site)
+        start_with_clock(site, "5d")
+        until_ahead(site, 120)
+        site.regions.advance_clock(days=8)
+        assert has_first_record(site)
+        site.regions.advance_clock(days=3)
+        wait_until(lambda: not has_first_record(site))
+
+
+def test_the_age_of_a_trail_that_was_lost_counts_from_its_new_beginning(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+
+        def is_removed_after_two_days():
+            site.regions.advance_clock(days=2)
+            return not has_first_record(site)
+
+        assert has_first_record(site)
+        start_with_clock(site, "1s")
+        assert not is_removed_after_two_days()
+        keep_days(site, 1)
+        site.freeze()
+        (site.node / "data/audit").rename(site.node / "lost")
+        site.start_again()
+        start_with_clock(site, "1s")
+        assert has_first_record(site) and not site.works("audit verify")
+        # Thinning can drop the first heads of this run.
+        assert any(is_removed_after_two_days() for _ in range(5))
 
 
 def test_a_clock_that_was_behind_removes_no_audit_record(binary, tmp_path):
@@ -180,15 +218,14 @@ def test_a_clock_that_was_behind_removes_no_audit_record(binary, tmp_path):
         start_with_clock(site, "1s")
         site.regions.fault("skew", REGION, "--by=5d")
         until_ahead(site, 120)
+        assert has_first_record(site)
         site.regions.advance_clock(days=8)
         # The second segment ends with a young record, and the third begins with an old time.
         key = site.new_key()
         start_with_clock(site, "2d")
-        config, setting = site.node / "keyward.toml", "[audit]\nkeep_days = 1\n"
-        text = config.read_text()
-        config.write_text(text.replace("[audit]\n", setting) if "[audit]" in text else text + setting)
+        keep_days(site, 1)
         start_with_clock(site, "5d")
-        wait_until(lambda: not any(site.node.glob("data/audit/audit-*00000001.jsonl*")))
+        wait_until(lambda: not has_first_record(site))
         assert key in site.run("audit query --event CreateKey --output json").stdout
 
 

@@ -30,7 +30,7 @@ const STOP_TIMEOUT: Duration = Duration::from_millis(300);
 pub(crate) struct ChainProgress {
     oldest: u64,
     /// The sequence numbers of committed heads that the files do not match.
-    unmatched: Vec<u64>,
+    pub(super) unmatched: Vec<u64>,
     pub(super) broken: bool,
     committed: TrailCheckpoint,
     /// [`AuditCommit::adopted_calls`].

@@ -33,14 +33,18 @@ impl<E: Env> Trails<E> {
     fn first_kept(&self, state: &State, pruning: Pruning) -> Option<u64> {
         let copied = state.last_backup().as_ref().and_then(|last| last.audit_copied);
         let is_due = |head: &&AuditHead| {
+            let due = head.committed.plus_days(pruning.keep_days);
             (pruning.without_backup || Some(Timestamp(head.committed.0 + NODE_AHEAD_MS)) < copied)
-                && head.committed.plus_days(pruning.keep_days)
-                    <= state.clock.witnessed(state.date())
+                && due <= state.clock.witnessed(state.date())
+                && state.clock.end_of_wait(head.committed, due) <= state.date()
         };
-        // A trail that contradicts its heads is evidence, and their numbers may name other records.
-        let is_intact = self.chain.lock().as_ref().is_some_and(|progress| !progress.broken);
-        let chain = state.audit_chains().get(&self.host.node.id()).filter(|_| is_intact)?;
-        Some(chain.heads.iter().rfind(is_due)?.sequence + 1)
+        // A trail that contradicts its heads is evidence, which its copy does not replace.
+        let progress =
+            self.chain.lock().clone().filter(|it| !it.broken || pruning.without_backup)?;
+        let heads = &state.audit_chains().get(&self.host.node.id())?.heads;
+        // The numbers of the heads up to a contradiction may name other records.
+        let is_contradicted = |head: &AuditHead| progress.unmatched.contains(&head.sequence);
+        Some(heads.rsplit(is_contradicted).next()?.iter().rfind(is_due)?.sequence + 1)
     }
 
     /// Removes old segments of a member whose disk is nearly full. Returns the number of their records,

@@ -86,7 +86,8 @@ impl Clock {
     }
 
     /// Returns when a wait from `began` to `date` ends, if its gaps do not count.
-    pub(crate) fn end_of_wait(&self, began: Timestamp, mut date: Timestamp) -> Timestamp {
+    #[must_use]
+    pub fn end_of_wait(&self, began: Timestamp, mut date: Timestamp) -> Timestamp {
         for gap in self.earlier.iter().chain(&self.gaps).filter(|gap| gap.end > began) {
             if gap.end.0.saturating_sub(gap.ms) < date.0 {
                 date.0 = date.0.saturating_add(gap.ms.min(gap.end.0 - began.0));
