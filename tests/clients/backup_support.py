@@ -1,11 +1,14 @@
 """A backup job, for the tests of `keyward backup`."""
 
 import contextlib
+import gzip
 import json
 import pathlib
+import re
 import shutil
 import subprocess
 import uuid
+import zlib
 from collections.abc import Iterator
 from typing import Any
 
@@ -29,6 +32,14 @@ def shifted_clock(directory: pathlib.Path, minutes: int) -> str:
     (directory / "clock.c").write_text(SHIFTED_CLOCK)
     run("cc", "-shared", "-fPIC", f"-DSECONDS={minutes * 60}", "-o", "clock.so", "clock.c", cwd=directory)
     return str(directory / "clock.so")
+
+
+def with_old_records(file: bytes) -> bytes:
+    """Moves the records of a stored audit file to the year 2020. They keep their hashes, and get new checksums."""
+    header, *records = gzip.decompress(file).splitlines()
+    records = [re.sub(rb'"eventTime":"\d{4}', b'"eventTime":"2020', line) for line in records]
+    records = [line[:44] + b"%08x" % zlib.crc32(line[53:]) + line[52:] for line in records]
+    return gzip.compress(b"\n".join([header, *records, b""]))
 
 
 class Job:

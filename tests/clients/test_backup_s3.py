@@ -12,7 +12,7 @@ import boto3
 import botocore.config
 import botocore.exceptions
 import pytest
-from backup_support import Job
+from backup_support import Job, with_old_records
 from mock_s3 import mock_s3
 from programs import program
 from support import OTHER_REGION, accepts_connections, reserve_ports, run, wait_until
@@ -167,8 +167,12 @@ def test_requests_are_repeated_and_lists_have_pages(job, store):
     store.faults["GET"] += [None, None, "cut"]
     job("fetch", "--snapshot", "fetched")
     assert not any(store.faults.values())
-    # Every file is old, but the next run needs the newest one.
-    assert job("run", "--keep-audit-days", 1)["DeletedAuditFiles"] == 3
+    for name, file in store.objects.items():
+        if name.endswith(".jsonl.gz"):
+            store.versions[name][-1] = with_old_records(file)
+    # The store calls every file old. The next run needs the newest one, so that is not even read.
+    report = job("run", "--keep-audit-days", 1)
+    assert report["DeletedAuditFiles"] == 3 and "younger than the file" not in str(report["Warnings"])
     job("run")
     assert list(job.trails()) == ["node-1"]
 

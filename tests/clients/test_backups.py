@@ -12,7 +12,7 @@ import urllib.request
 
 import grpc
 import pytest
-from backup_support import Job, shifted_clock
+from backup_support import Job, shifted_clock, with_old_records
 from parity import actions
 from stubs import access_messages, access_services, channels
 from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
@@ -178,11 +178,16 @@ def test_retention_deletes_only_old_files_of_its_own(stored):
     foreign = ["notes", "snapshots/mine.snapshot", f"snapshots/{of_other_region}", "audit/node-1/notes"]
     for name in foreign:
         (job.store / name).write_text("foreign")
+    copied = [file for file in audit_files(job) if file.suffix == ".gz"]
     for file in audit_files(job):
         os.utime(file, (0, 0))
 
-    report = job("run", "--keep-snapshots", 1, "--keep-snapshot-days", 7)
+    report = job("run", "--keep-snapshots", 1, "--keep-snapshot-days", 7, "--keep-audit-days", 30)
     assert (report["DeletedSnapshots"], report["DeletedAuditFiles"]) == (1, 0) and ancient not in job.snapshots()
+    assert "younger than the file" in str(report["Warnings"])
+    for file in copied:
+        file.write_bytes(with_old_records(file.read_bytes()))
+        os.utime(file, (0, 0))
     report = job("run", KEYWARD_BACKUP_KEEP_SNAPSHOTS="1", KEYWARD_BACKUP_KEEP_AUDIT_DAYS="30")
     assert (report["DeletedSnapshots"], report["DeletedAuditFiles"]) == (3, 3)
     assert job.snapshots() == [of_other_region, os.path.basename(report["Snapshot"])]

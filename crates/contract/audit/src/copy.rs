@@ -62,6 +62,15 @@ impl SegmentCopy {
             .filter(|first| Self::name(*first) == name)
     }
 
+    /// Returns the latest [time](crate::event_time) of a file's records, unless the file is damaged.
+    #[must_use]
+    pub fn latest_time_in(file: &[u8]) -> Option<String> {
+        let mut lines = BufReader::new(MultiGzDecoder::new(file).take(2 * FULL_BYTES)).lines();
+        lines.try_fold(None, |latest, line| {
+            Some(crate::event_time(&line.ok()?).map(str::to_owned).max(latest))
+        })?
+    }
+
     /// Returns the last record of a file, unless the file is damaged.
     #[must_use]
     pub fn last_in(file: &[u8]) -> Option<ChainHead> {

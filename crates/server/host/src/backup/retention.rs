@@ -5,15 +5,18 @@ use std::time::Duration;
 
 use clap::{Args, value_parser};
 use futures_util::{StreamExt, TryStreamExt, stream};
+use keyward_audit::SegmentCopy;
 use keyward_client::{Client, Retry};
+use keyward_commands::audit::parse_date_or_time;
 use keyward_model::NodeId;
-use keyward_object_store::Store;
+use keyward_object_store::{Object, Store};
 use keyward_proto::v1;
 use keyward_snapshot::Header;
 use keyward_terminal::Failure;
 
 use super::layout::{self, Manifest, StoredSnapshot, newest_trail};
 use super::run::Report;
+use super::trails::FILE_BYTES_MAX;
 use super::{parts, snapshots};
 
 const DAY_MS: i64 = 86_400_000;
@@ -131,7 +134,8 @@ impl Retention {
             let grows =
                 members.contains(&name.node) && newest_trail(&trails, name.node) == Some(*name);
             let old = files.values().take(files.len().saturating_sub(grows.into()));
-            let old: Vec<_> = old.take_while(|file| file.modified.0 < since).collect();
+            let mut old: Vec<_> = old.take_while(|file| file.modified.0 < since).collect();
+            old.truncate(with_old_records(store, &old, since, report).await?);
             if old.is_empty() {
                 continue;
             }
@@ -151,6 +155,34 @@ impl Retention {
         }
         Ok(())
     }
+}
+
+/// Returns how many of the first files have only records from before `since_ms`. The time of a file is
+/// no proof of that, since one clock has set it. A damaged file goes with the next intact one.
+async fn with_old_records(
+    store: &Store,
+    files: &[&Object],
+    since_ms: i64,
+    report: &mut Report,
+) -> Result<usize, Failure> {
+    let mut count = 0;
+    for (at, file) in files.iter().enumerate() {
+        let content = store.read(&file.name, FILE_BYTES_MAX).await?;
+        let Some(latest) = content.as_deref().and_then(SegmentCopy::latest_time_in) else {
+            continue;
+        };
+        if parse_date_or_time(&latest).is_ok_and(|time| time.0 < since_ms) {
+            count = at + 1;
+            continue;
+        }
+        report.warnings.push(format!(
+            "retention keeps {} and the later files, because it has records that are younger than \
+             the file: check the clocks of the store and the nodes",
+            store.url(&file.name)
+        ));
+        break;
+    }
+    Ok(count)
 }
 
 impl Manifest {

@@ -21,7 +21,7 @@ use super::run::Report;
 
 /// A node commits a head at least once a second.
 const COMMIT_POLL: Duration = Duration::from_millis(200);
-const FILE_BYTES_MAX: u64 = 64 << 20;
+pub const FILE_BYTES_MAX: u64 = 64 << 20;
 /// How often a copy continues after files that another job has stored first.
 const CONTINUATIONS: u32 = 3;
 
