@@ -180,11 +180,15 @@ def test_drill_a_full_disk(binary, module_directory):
     ):
         filler = f"/proc/{process.pid}/root{disk}/filler"
 
-        def fill():
-            with pytest.raises(OSError, match="No space left"), open(filler, "wb", buffering=0) as file:
+        def fails_when_full():
+            # The node frees ballast, so the filler must keep writing.
+            with pytest.raises(OSError, match="No space left"), open(filler, "ab", buffering=0) as file:
                 file.writelines(bytes(1 << 20) for _ in range(17))
             # These calls use up the space that the trail has reserved.
-            wait_until(lambda: node.call("cluster", "status").returncode and node.value("keyward_audit_failing"))
+            return node.call("cluster", "status").returncode and node.value("keyward_audit_failing")
+
+        def fill():
+            wait_until(fails_when_full)
             assert node.call("cluster", "status", "--check").returncode == 6
 
         names = ["KeywardDiskLow", "KeywardDiskFull", "KeywardAuditFailing", "KeywardRegionNotServing"]
