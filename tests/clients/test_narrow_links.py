@@ -129,6 +129,27 @@ def test_only_replicated_keys_are_in_reach(regions, dev):
     assert all(caller.can_encrypt(single) for caller in callers)
 
 
+@pytest.mark.parametrize("command", ["events", "review"])
+def test_an_auditor_of_the_other_region_learns_nothing_of_keys_that_are_out_of_reach(regions, dev, tmp_path, command):
+    name, mark = new_name(), new_name()
+    arn, files = f"arn:aws:iam::{ACCOUNT}:user/{name}", tmp_path / "auditor"
+    regions.keyward("principal", "create", arn, "--kind", "user", "--out", files, region=OTHER_REGION)
+    regions.keyward("policy", "attach", "KeywardAuditor", f"user/{name}", region=OTHER_REGION)
+    dev.Encrypt(KeyId=dev.key(Description=mark), Plaintext=b"x", EncryptionContext={"tenant": mark})
+    here = {name: regions.env[REGION][name] for name in ["KEYWARD_ENDPOINTS", "KEYWARD_CA"]}
+    env = here | {"KEYWARD_CERT": f"{files}.pem", "KEYWARD_KEY": f"{files}.key", "KEYWARD_OUTPUT": "json"}
+
+    def read():
+        result = subprocess.run([regions.binary, "audit", command], env=env, capture_output=True, text=True, check=False)
+        return result.stdout + result.stderr
+
+    wait_until(lambda: mark in read())
+    narrow(regions)
+    assert mark not in (output := read()) and "only replicated keys" in output
+    narrow(regions, "all")
+    assert mark in read()
+
+
 @pytest.mark.parametrize("keys", ["replicated", "all"])
 def test_custom_key_stores_are_out_of_reach(regions, dev, keys):
     foreign, store = administrator(regions, dev, OTHER_REGION), {"CustomKeyStoreId": "cks-1234567890abcdef0"}

@@ -7,7 +7,7 @@ use keyward_model::EntityKind::{Group, OidcProvider, Policy, Role, User};
 use super::guards::Approval::{Always, IfNamed, Never};
 use super::guards::Callers::*;
 use super::guards::Payer::{Caller, Signer};
-use super::guards::{IAM_CHANGE, TOKEN_EXCHANGE, change, read, session};
+use super::guards::{AUDIT, IAM_CHANGE, TOKEN_EXCHANGE, change, read, session};
 use super::{Action, Call, Guards, Handler as H, Read, Retry, Takes, Write, parameters};
 use crate::responses;
 
@@ -262,11 +262,11 @@ actions! {
     keyward:PreviewKeyPolicy(KeyId PolicyDocument [Marker MaxItems]) -> Preview,
         H::PreviewKeyPolicy, read(AllOf(&["keyward:WhoCan", "keyward:SimulateRequest"]));
     keyward:LookupEvents([NodeId Since Until Principal Issuer Subject KeyId EventName ErrorCode Outcome NewestFirst Marker MaxItems]) -> EventPage,
-        H::LookupEvents, read(Policies);
+        H::LookupEvents, AUDIT;
     keyward:VerifyTrail([NodeId Continue]) -> TrailStep,
         H::VerifyTrail, read(AnyOf(&["keyward:LookupEvents", "keyward:ReviewAccess"]));
     keyward:ReviewAccess([Principal Since Until Marker MaxItems]) -> ReviewPage,
-        H::ReviewAccess, read(Policies);
+        H::ReviewAccess, AUDIT;
     keyward:SetApprovalRule([Operations Approvers ValidSeconds]) -> Done,
         H::SetApprovalRule, change(Operators, Always);
     keyward:ListApprovals([Marker]) -> OpenRequests,

@@ -11,6 +11,8 @@ pub struct Guards {
     pub approval: Approval,
     /// Whether the policies of a linked Region's principal can allow it.
     pub crosses_links: bool,
+    /// Whether its response tells of all keys of the account, whatever their policies say.
+    pub shows_all_keys: bool,
     /// Whether a rehearsal serves it.
     pub rehearsal: Rehearsal,
     /// Whose rate of calls it counts against.
@@ -100,6 +102,7 @@ pub(super) const fn change(callers: Callers, approval: Approval) -> Guards {
         callers,
         approval,
         crosses_links: true,
+        shows_all_keys: false,
         rehearsal: Rehearsal::Served,
         payer: Payer::Caller,
         retry: Retry::SameResponse,
@@ -113,6 +116,9 @@ pub(super) const fn session(callers: Callers, approval: Approval, payer: Payer) 
 /// A malicious Region could give its own principals any policy.
 pub(super) const IAM_CHANGE: Guards =
     Guards { crosses_links: false, ..change(Callers::Policies, Approval::InIdentityChanges) };
+
+/// Events and reviews have the encryption contexts, policies and descriptions of keys.
+pub(super) const AUDIT: Guards = Guards { shows_all_keys: true, ..read(Callers::Policies) };
 
 pub(super) const TOKEN_EXCHANGE: Guards = Guards {
     rehearsal: Rehearsal::ContactsAnIssuer,

@@ -2,6 +2,7 @@
 //! to another Region, or whose session derives from such a principal. No policy lifts them.
 
 use keyward_api::Operation;
+use keyward_api::actions::ACTIONS;
 use keyward_api::guards::Reach;
 use keyward_model::Region;
 use keyward_policy::{Explanation, Finding, Side};
@@ -29,6 +30,10 @@ fn changes_more_than_keys(action: &str) -> bool {
     })
 }
 
+fn shows_all_keys(permission: &str) -> bool {
+    ACTIONS.iter().any(|action| action.guards.shows_all_keys && action.permission == permission)
+}
+
 impl Check<'_> {
     /// Returns why a link does not grant this, if so.
     pub(crate) fn link_denial(&self) -> Option<String> {
@@ -42,7 +47,7 @@ impl Check<'_> {
             }
             let is_other_key = match self.key {
                 Some(key) => !state.is_replicated_in(&key.id, region),
-                None => self.action == "kms:CreateKey",
+                None => self.action == "kms:CreateKey" || shows_all_keys(self.action),
             };
             if is_other_key && trust.keys == TrustedKeys::Replicated {
                 return Some(format!(
