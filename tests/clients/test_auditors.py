@@ -10,7 +10,8 @@ import pytest
 import test_key_access
 from console_support import Console, segment
 from parity.access import DEV, OTHER_ACCOUNT, allow, deny, key_policy, root, trust
-from support import REGION, wait_until
+from support import REGION, Regions, wait_until
+from test_access_commands import Person
 from test_key_access import access, person_with
 
 regions, dev, operator = test_key_access.regions, test_key_access.dev, test_key_access.operator
@@ -65,6 +66,19 @@ def test_naming_another_account_hides_no_call(operator, auditor, outsider):
     seen = {event["eventName"]: event["requestParameters"] for event in events(auditor, f"--principal {person.arn}")}
     assert seen["DenyRequest"]["reason"] == root(OTHER_ACCOUNT)
     assert seen["ListKeyAccess"] is None
+
+
+def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(binary, tmp_path):
+    (tmp_path / "policy.json").write_text(key_policy(allow("kms:Decrypt") | {"Sid": "MarkedStatement"}))
+    with Regions(binary, names=[REGION]) as regions:
+        operator = Person(regions, regions.env[REGION])
+        auditor = operator.new_user()
+        operator(f"policy attach KeywardAuditor {auditor.user}")
+        operator(f"principal create {auditor.arn}-second --kind operator --out {tmp_path}/second")
+        operator("approval require Destruction")
+        assert "approval id" in operator.fails(f"policy create MarkedName {tmp_path}/policy.json --account {OTHER_ACCOUNT}")
+        seen = events(auditor)
+    assert "CreatePolicy" in [event["eventName"] for event in seen] and "Marked" not in json.dumps(seen)
 
 
 def test_an_operators_change_of_an_access_key_belongs_to_its_account(operator, auditor, outsider):

@@ -22,6 +22,7 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
         .enumerate()
         .find(|(_, event)| owner(event) == Some(account))?;
     let hides_caller = place > 0;
+    let is_about_other_account = has_failed_in_other_account(&event);
     if !event["recipientAccountId"].is_null() {
         event["recipientAccountId"] = account.as_str().into();
     }
@@ -49,7 +50,9 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
         }
     }
     // The caller may be an operator, who knows other accounts. The event stays, or naming one would hide a call.
-    if is_own_action(&event) && !names_only(&event["requestParameters"], account) {
+    if is_about_other_account
+        || is_own_action(&event) && !names_only(&event["requestParameters"], account)
+    {
         super::take(&mut event, "errorMessage");
         event["requestParameters"] = Json::Null;
         event["responseElements"] = Json::Null;
@@ -65,11 +68,7 @@ fn owner(event: &Json) -> Option<&str> {
     let (recipient, parameters) =
         (event["recipientAccountId"].as_str(), &event["requestParameters"]);
     // Only an operator's call in another account gets past authorization, and then fails.
-    let chosen = event["additionalEventData"]["keyward"]["account"].as_str();
-    if chosen.is_some_and(|it| Some(it) != recipient)
-        && event["eventSource"] != super::STS
-        && event["errorCode"].as_str().is_some_and(|code| code != "AccessDenied")
-    {
+    if has_failed_in_other_account(event) && event["errorCode"] != "AccessDenied" {
         return None;
     }
     if event["eventSource"] != OPERATOR || is_own_action(event) {
@@ -77,6 +76,14 @@ fn owner(event: &Json) -> Option<&str> {
     }
     let named = parameters["arn"].as_str().or(event["responseElements"]["principalArn"].as_str());
     account_in(named.filter(|_| event["errorCode"].is_null())?)
+}
+
+/// Returns whether a call has named another account than its caller's, and has failed or waits for approval.
+fn has_failed_in_other_account(event: &Json) -> bool {
+    let chosen = event["additionalEventData"]["keyward"]["account"].as_str();
+    chosen.is_some_and(|it| event["recipientAccountId"] != it)
+        && event["eventSource"] != super::STS
+        && event["errorCode"].is_string()
 }
 
 /// Returns whether the event is of a `keyward:` action, which has the source of the operators' calls.
