@@ -98,6 +98,22 @@ def test_windows_pools_and_specific_quotas(fit):
     assert limits == {"CreateKey": 5, "all": 500, "ecc-crypto": 1000, "symmetric-crypto": 30000}
 
 
+@pytest.mark.parametrize("quotas", ["aws", "aws-us-east-1"])
+def test_the_quotas_of_aws_count_each_second_by_itself(fit, quotas):
+    def signs(*rates, **members):
+        return calls(rates, name="Sign", requestParameters={"signingAlgorithm": "ECDSA_SHA_256"}, **members)
+
+    option = f"--quotas={quotas}"
+    report = fit(signs(0, 1900, 1001, 1000), option, status=1)
+    assert (report["Verdict"], report["Throttled"]) == ("Throttled", 901)
+    assert fit(signs(1000, 1000, 500), option)["Quotas"][0]["Growth"] == 1
+    assert fit(signs(1000) + signs(500, errorCode="ThrottlingException"), option, status=1)["Throttled"] == 500
+    unexplained = signs(99) + signs(1, errorCode="ThrottlingException")
+    assert fit(unexplained, option, status=1)["Verdict"] == "Unknown"
+    fit(unexplained, option, "--throttled-max=1%")
+    fit(unexplained, quotas=EACH + "per_second = 500")
+
+
 def test_each_assumption_has_its_calls_and_its_cost(fit):
     contexts = [{"encryptionContext": {"aws:s3:arn": f"arn:aws:s3:::b{n % 2}/{n}"}} for n in range(30)]
     log = calls([10] * 10) + [event(0, awsRegion="us-west-1", requestParameters=one) for one in contexts]
@@ -144,7 +160,7 @@ def test_what_is_in_doubt_does_not_pass_in_silence(fit, tmp_path):
         {"eventType": "AwsCloudTrailInsight", "insightDetails": {}},
     ]
     typo = "[[quota]]\nscope = 'account'\nholder = '111122223334'\nper_second = 1"
-    report = fit(log, "--quotas=aws-us-east-1", "--take-over=us-east-1=us-wset-1", quotas=typo)
+    report = fit(log, "--quotas=aws-us-east-1", "--take-over=us-east-1=us-wset-1", quotas=typo, status=1)
     assert [(one["Covers"], one["Peak"]) for one in report["Quotas"]] == [("rsa-crypto", 2)]
     assert "us-wset-1" in report["Notes"][0] and "111122223334" in report["Notes"][1]
     assert "among the logs" in fit(log, "--save=log.json", status=2)

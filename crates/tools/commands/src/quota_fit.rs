@@ -88,11 +88,8 @@ impl FitArgs {
                     quotas.add(listed.collect::<Result<Vec<_>, _>>().map_err(Failure::new)?);
                 }
                 name if name.starts_with("aws-") && !name.contains(['.', '/']) => {
-                    quotas.add(
-                        Profile::named(name)
-                            .map_err(|error| Failure::usage(error.to_string()))?
-                            .quotas(),
-                    );
+                    let profile = Profile::named(name);
+                    quotas.add_profile(&profile.map_err(|it| Failure::usage(it.to_string()))?);
                 }
                 file => quotas.add_file(Path::new(file))?,
             }

@@ -1,10 +1,11 @@
-//! Runs traffic through its quotas, as a Region of one node would.
+//! Runs traffic through its quotas, as AWS or a Region of one node would.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyward_quota::{Covers, Limit, RateCell, Share, TakeResult, Window};
 
+use crate::quotas::Counting;
 use crate::what_if::{Arrival, Carry, Traffic};
 use crate::{FitError, Quotas};
 
@@ -47,9 +48,10 @@ struct Rate {
 }
 
 impl Rate {
-    fn new(limit: &Limit) -> Option<Self> {
+    /// Returns `None` for a limit that counts in calendar windows.
+    fn new(limit: &Limit, counting: Counting) -> Option<Self> {
         let (share, began) = (Share { rate: limit.limit, burst: limit.burst }, Duration::ZERO);
-        (limit.window == Window::Second)
+        (limit.window == Window::Second && counting == Counting::Keyward)
             .then(|| Self { cell: RateCell::new(share, share.burst * 1000, began), began })
     }
 
@@ -76,6 +78,7 @@ pub(crate) struct Bucket<'a> {
     pub holder: String,
     pub covers: Covers,
     pub limit: Limit,
+    pub counting: Counting,
     pub demand: Peak,
     pub refusals: BTreeMap<&'a str, Refusals>,
     rate: Option<Rate>,
@@ -136,7 +139,8 @@ impl<'a> Limiter<'a> {
                     let found = limits
                         .get(&(kind, Some(name.clone()), covers))
                         .or_else(|| limits.get(&(each, None, covers)));
-                    for &limit in found.into_iter().flatten() {
+                    let Some(&(ref found, counting)) = found else { continue };
+                    for &limit in found {
                         route.push(
                             *known
                                 .entry((region, kind, name, covers, limit.window))
@@ -147,9 +151,10 @@ impl<'a> Limiter<'a> {
                                         holder: format!("{kind} {name}"),
                                         covers,
                                         limit,
+                                        counting,
                                         demand,
                                         refusals,
-                                        rate: Rate::new(&limit),
+                                        rate: Rate::new(&limit, counting),
                                         admitted,
                                     });
                                     buckets.len() - 1
@@ -186,6 +191,16 @@ impl<'a> Limiter<'a> {
         self.throttled += calls - admitted;
     }
 
+    /// Returns how many calls under AWS's quotas were throttled when they were logged.
+    pub fn throttled_in_log(&self) -> u64 {
+        let is_of_aws = |at: &usize| self.buckets[*at].counting == Counting::Aws;
+        let sources = self.traffic.log.sources.iter().zip(&self.routes).zip(&self.calls);
+        sources
+            .filter(|((source, route), _)| source.was_throttled && route.iter().any(is_of_aws))
+            .map(|(_, calls)| calls)
+            .sum()
+    }
+
     /// Calls `visit` for each arrival at each of its buckets.
     pub fn replay(&self, mut visit: impl FnMut(usize, Arrival)) {
         for arrival in self.traffic.arrivals() {
@@ -195,17 +210,18 @@ impl<'a> Limiter<'a> {
 
     /// Returns for each bucket the largest multiple of the traffic that it would admit in full.
     pub fn growths(&self) -> Vec<f64> {
-        let bounds = self.buckets.iter().map(|Bucket { limit, demand, .. }| {
+        let bounds = self.buckets.iter().map(|Bucket { limit, demand, rate: cell, .. }| {
             let (rate, burst) = (limit.limit as f64, limit.burst as f64);
             // The calls of two seconds can arrive almost at once.
-            let low = if limit.window == Window::Second { rate.min(burst) / 2.0 } else { rate };
+            let low = if cell.is_some() { rate.min(burst) / 2.0 } else { rate };
             [low, rate + burst].map(|calls| calls / demand.calls.max(1) as f64)
         });
         let mut bounds: Vec<_> = bounds.collect();
         for _ in 0..GROWTH_ROUNDS {
             let factors: Vec<_> = bounds.iter().map(|[low, high]| (low * high).sqrt()).collect();
             // A rate drops out at its first throttled call.
-            let mut rates: Vec<_> = self.buckets.iter().map(|it| Rate::new(&it.limit)).collect();
+            let mut rates: Vec<_> =
+                self.buckets.iter().map(|it| Rate::new(&it.limit, it.counting)).collect();
             let mut carries = vec![Carry::default(); rates.len()];
             self.replay(|index, Arrival { at, calls, .. }| {
                 let calls = carries[index].whole(calls as f64 * factors[index]);

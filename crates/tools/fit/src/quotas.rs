@@ -12,14 +12,23 @@ use crate::{FitError, Log};
 
 /// Limits by the kind of scope, its holder, and what they cover. The holder is a text, because logs
 /// name callers that Keyward could not have.
-pub(crate) type Limits = BTreeMap<(&'static str, Option<String>, Covers), Vec<Limit>>;
+pub(crate) type Limits = BTreeMap<(&'static str, Option<String>, Covers), (Vec<Limit>, Counting)>;
+
+/// How a limit for a second counts.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Counting {
+    /// As a Keyward Region does: a rate, and a burst on top of it.
+    Keyward,
+    /// As AWS documents: the calls in each interval of one second.
+    Aws,
+}
 
 /// The quotas of every Region in a log.
 #[derive(Default)]
 pub struct Quotas {
     /// Whether each Region begins with what AWS publishes for it.
     pub has_aws_defaults: bool,
-    added: Vec<Quota>,
+    added: Vec<(Quota, Counting)>,
 }
 
 #[derive(Deserialize)]
@@ -62,7 +71,12 @@ impl Entry {
 impl Quotas {
     /// Adds quotas. They replace earlier ones of the same name.
     pub fn add(&mut self, quotas: impl IntoIterator<Item = Quota>) {
-        self.added.extend(quotas);
+        self.added.extend(quotas.into_iter().map(|quota| (quota, Counting::Keyward)));
+    }
+
+    /// Adds what AWS publishes for one of its Regions.
+    pub fn add_profile(&mut self, profile: &Profile) {
+        self.added.extend(profile.quotas().map(|quota| (quota, Counting::Aws)));
     }
 
     /// Adds the quotas of a file.
@@ -71,15 +85,14 @@ impl Quotas {
         let file: QuotaFile = toml::from_str(&text)
             .map_err(|error| text.toml_error(error.span(), error.message()))?;
         for entry in file.quota {
-            self.added.push(
-                entry.get_ref().quota().map_err(|why| text.error_at(entry.span().start, why))?,
-            );
+            let quota = entry.get_ref().quota();
+            self.add([quota.map_err(|why| text.error_at(entry.span().start, why))?]);
         }
         Ok(())
     }
 
     pub(crate) fn names_principal(&self) -> bool {
-        self.added.iter().any(|it| matches!(it.name.scope, keyward_quota::Scope::Principal(_)))
+        self.added.iter().any(|(it, _)| matches!(it.name.scope, keyward_quota::Scope::Principal(_)))
     }
 
     /// Returns the quotas whose holder has no call in the log.
@@ -89,20 +102,22 @@ impl Quotas {
             .iter()
             .flat_map(|it| [&it.account, &it.principal].into_iter().chain(&it.key_store))
             .collect();
-        let unused = self
-            .added
-            .iter()
-            .filter(|it| it.name.scope.holder().is_some_and(|holder| !names.contains(&holder)));
-        unused.map(|it| it.name.to_string()).collect()
+        let unused = self.added.iter().filter(|(it, _)| {
+            it.name.scope.holder().is_some_and(|holder| !names.contains(&holder))
+        });
+        unused.map(|(it, _)| it.name.to_string()).collect()
     }
 
     pub(crate) fn in_region(&self, region: &str) -> Result<Limits, FitError> {
         let profile = self.has_aws_defaults.then(|| Profile::named(&format!("aws-{region}"))).transpose().map_err(|_| {
             FitError(format!("AWS's quotas for the Region '{region:.64}' are not known: name others, as with --quotas aws-us-west-1"))
         })?;
-        let all = profile.iter().flat_map(Profile::quotas).chain(self.added.iter().cloned());
-        Ok(all
-            .map(|it| ((it.name.scope.kind(), it.name.scope.holder(), it.name.covers), it.limits))
+        let defaults = profile.iter().flat_map(Profile::quotas).map(|it| (it, Counting::Aws));
+        Ok(defaults
+            .chain(self.added.iter().cloned())
+            .map(|(Quota { name, limits, .. }, counting)| {
+                ((name.scope.kind(), name.scope.holder(), name.covers), (limits, counting))
+            })
             .collect())
     }
 }

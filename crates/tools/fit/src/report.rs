@@ -22,7 +22,7 @@ pub enum Verdict {
     Fits,
     /// More are.
     Throttled,
-    /// Calls are missing, or no quota applies to any.
+    /// Calls are missing, no quota applies to any, or the log has throttling that no quota explains.
     Unknown,
 }
 
@@ -217,7 +217,7 @@ fn notes(
     [
         (!idle.is_empty(), format!("The logs have no call in {}, so it counts as idle before it takes over. Check its name.", idle.join(", "))),
         (!unused.is_empty(), format!("{} quotas name a holder without a call, such as {}.", unused.len(), unused[..unused.len().min(3)].join("; "))),
-        (is_above, "A peak is above a limit that throttles nothing: its burst, or another quota, absorbs it. AWS publishes no bursts, and may throttle there.".to_owned()),
+        (is_above, "A peak is above a limit that throttles nothing: its burst, or another quota, absorbs it.".to_owned()),
         (log.has_whole_seconds, "The log has whole seconds, so calls were spread evenly over them. Bursts within a second can be throttled sooner.".to_owned()),
         (guessed > 0, format!("{guessed} calls lack their parameters. They count like their principal's other calls, or else as symmetric, with RSA for signatures and key pairs. No cache saves them.")),
         (throttled > 0, format!("{throttled} calls were throttled when they were logged. They count, and so do their retries.")),
@@ -287,7 +287,17 @@ impl FitReport {
             (0..growths.len()).filter(|at| limiter.buckets[*at].demand.total > 0).collect();
         order.sort_by(|a, b| growths[*a].total_cmp(&growths[*b]));
         let judged = judge(log, &whole, order.first().map(|at| growths[*at]), percent_max);
+        let logged = limiter.throttled_in_log();
         let (verdict, summary) = match judged {
+            (Verdict::Fits, _) if percent(logged, whole.calls) > percent_max => (
+                Verdict::Unknown,
+                format!(
+                    "The traffic may not fit: {logged} of {} calls were throttled when they were \
+                     logged, which AWS's published quotas do not explain. The log may lack calls, \
+                     or a lower quota applied",
+                    whole.calls
+                ),
+            ),
             (Verdict::Fits, _) if log.has_table && quotas.names_principal() => (
                 Verdict::Unknown,
                 "A quota names a principal, and a CSV file has no ARNs: use CloudTrail's JSON"
