@@ -104,6 +104,8 @@ bugs! {
     /// A new leader exempts the wrong node when it waits for leases to end: the leader that it
     /// followed last, not the author of the last entry.
     NoWaitForFollowedLeader "no-wait-for-followed-leader"
+    /// A node that has voted in a leadership transfer no longer knows that it has heard from a leader.
+    TransferForgetsLeader "transfer-forgets-leader"
     // Rule 7: timers.
     /// A node starts although its timers differ from the Region's.
     DifferentTimers "different-timers"

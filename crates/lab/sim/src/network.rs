@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use keyward_env::AsyncRuntime;
 use keyward_model::NodeId;
+use keyward_raft::wire::form::AppendRequest;
 use keyward_raft::{BasicNode, BoxFuture, Node, Transport, TransportError};
+use keyward_state::{DiskCounter, codec};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -34,6 +36,14 @@ impl NetworkConditions {
 
 /// The kind of an append message, which is the byte after its schema version.
 const APPEND: u8 = 0;
+/// The kind of a request for a vote.
+const VOTE: u8 = 1;
+
+fn has_entries(body: &[u8]) -> bool {
+    body.get(1) == Some(&APPEND)
+        && codec::decode::<(u8, AppendRequest, DiskCounter)>(body)
+            .is_ok_and(|(_, append, _)| !append.entries.is_empty())
+}
 
 /// Receives the response to a message, or `None` if no process listens at the destination.
 type ResponseSender = oneshot::Sender<Option<Vec<u8>>>;
@@ -63,6 +73,11 @@ struct LinkState {
     blocked_connections: BTreeSet<(NodeId, NodeId)>,
     /// Appends of the first node do not reach the second. Other messages do.
     blocked_appends: BTreeSet<(NodeId, NodeId)>,
+    /// These nodes get heartbeats, but no entries.
+    blocked_entries: BTreeSet<NodeId>,
+    /// The next request for a vote on this link stays in `held_vote`.
+    holds_vote: Option<(NodeId, NodeId)>,
+    held_vote: Option<Vec<u8>>,
     /// Responses of the first node to the second take this much longer.
     response_delays: BTreeMap<(NodeId, NodeId), Duration>,
     endpoints: Vec<Endpoint>,
@@ -86,6 +101,9 @@ impl SimNetwork {
             cut: BTreeSet::new(),
             blocked_connections: BTreeSet::new(),
             blocked_appends: BTreeSet::new(),
+            blocked_entries: BTreeSet::new(),
+            holds_vote: None,
+            held_vote: None,
             response_delays: BTreeMap::new(),
             endpoints: Vec::new(),
             bottlenecks: BTreeMap::new(),
@@ -112,6 +130,27 @@ impl SimNetwork {
     /// Drops the appends from one node to another, but no other messages.
     pub fn block_appends(&self, from: NodeId, to: NodeId) {
         self.links.lock().blocked_appends.insert((from, to));
+    }
+
+    /// Drops the appends with entries for a node, but no heartbeats.
+    pub fn block_entries(&self, to: NodeId) {
+        self.links.lock().blocked_entries.insert(to);
+    }
+
+    /// Takes the next request for a vote off a link.
+    pub fn hold_vote(&self, from: NodeId, to: NodeId) {
+        self.links.lock().holds_vote = Some((from, to));
+    }
+
+    /// Returns that request, once it was sent.
+    #[must_use]
+    pub fn held_vote(&self) -> Option<Vec<u8>> {
+        self.links.lock().held_vote.take()
+    }
+
+    /// Sends a request on whose response nobody waits any more.
+    pub fn release(self: &Arc<Self>, from: NodeId, to: NodeId, body: Vec<u8>) {
+        self.send(from, to, body, oneshot::channel().0);
     }
 
     /// Delays the responses from one node to another, but no requests.
@@ -147,6 +186,8 @@ impl SimNetwork {
         links.cut.clear();
         links.blocked_connections.clear();
         links.blocked_appends.clear();
+        links.blocked_entries.clear();
+        (links.holds_vote, links.held_vote) = (None, None);
         links.response_delays.clear();
         links.bottlenecks.clear();
     }
@@ -186,8 +227,13 @@ impl SimNetwork {
 
     fn send(self: &Arc<Self>, from: NodeId, to: NodeId, body: Vec<u8>, responder: ResponseSender) {
         let mut links = self.links.lock();
-        let is_blocked_append =
-            body.get(1) == Some(&APPEND) && links.blocked_appends.contains(&(from, to));
+        if body.get(1) == Some(&VOTE) && links.holds_vote == Some((from, to)) {
+            (links.holds_vote, links.held_vote) = (None, Some(body));
+            return;
+        }
+        let is_blocked_append = body.get(1) == Some(&APPEND)
+            && links.blocked_appends.contains(&(from, to))
+            || links.blocked_entries.contains(&to) && has_entries(&body);
         if is_blocked_append || links.blocked_connections.contains(&(from, to)) {
             return;
         }

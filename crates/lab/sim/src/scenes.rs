@@ -99,6 +99,8 @@ pub enum Scene {
     BriefLeader,
     /// A leader transfers leadership, and does not learn of the election.
     UnansweredTransfer,
+    /// The request for a vote in a failed transfer reaches a follower of the next leader.
+    LateTransferVote,
     /// A restarted node with a wrong wall clock becomes leader before it knows Region time.
     LeaderWithoutTime,
     /// A leader adds a learner, and only that learner receives the entry.
@@ -141,7 +143,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 47] = [
+    pub const ALL: [Self; 48] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -164,6 +166,7 @@ impl Scene {
         Self::LateAcknowledgement,
         Self::BriefLeader,
         Self::UnansweredTransfer,
+        Self::LateTransferVote,
         Self::LeaderWithoutTime,
         Self::UncommittedLearner,
         Self::IsolatedRemoval,
@@ -217,6 +220,7 @@ impl Scene {
             Self::LateAcknowledgement => "late-acknowledgement",
             Self::BriefLeader => "brief-leader",
             Self::UnansweredTransfer => "unanswered-transfer",
+            Self::LateTransferVote => "late-transfer-vote",
             Self::LeaderWithoutTime => "leader-without-time",
             Self::UncommittedLearner => "uncommitted-learner",
             Self::IsolatedRemoval => "isolated-removal",
@@ -259,7 +263,7 @@ impl Scene {
     /// scene needs.
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
-            Self::EarlyFence | Self::MinorityFollower => 5,
+            Self::EarlyFence | Self::MinorityFollower | Self::LateTransferVote => 5,
             Self::HalfRemoved
             | Self::UncommittedRemoval
             | Self::UncommittedLearner
@@ -317,6 +321,7 @@ impl Scene {
             (Self::LateAcknowledgement, _) => context.a_late_acknowledgement().await,
             (Self::BriefLeader, _) => context.a_brief_leader().await,
             (Self::UnansweredTransfer, _) => context.an_unanswered_transfer().await,
+            (Self::LateTransferVote, _) => context.a_late_transfer_vote().await,
             (Self::LeaderWithoutTime, _) => context.a_leader_without_time().await,
             (Self::UncommittedLearner, _) => context.an_uncommitted_learner().await,
             (Self::IsolatedRemoval, _) => context.an_isolated_removal().await,

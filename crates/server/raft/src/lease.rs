@@ -135,6 +135,8 @@ struct LeaseState {
     /// When this node last acknowledged a leader's ping. From then on, it votes for nobody for the
     /// longest election timeout (rule 2).
     last_ping_ack: Option<Duration>,
+    /// When this node last received an append.
+    last_append: Option<Duration>,
 }
 
 impl LeaseState {
@@ -395,6 +397,21 @@ impl LeaseManager {
         }
         inner.last_ping_ack = Some(now);
         true
+    }
+
+    /// Handles an append, before openraft gets it.
+    pub fn on_append(&self, now: Duration) {
+        let mut inner = self.inner.lock();
+        inner.last_append = inner.last_append.max(Some(now));
+    }
+
+    /// Handles a vote in a leadership transfer, with which openraft forgets the last append. The
+    /// transfer may be a late one of an earlier leader, so that append now counts as a ping (rule 6).
+    pub fn on_transfer_vote(&self) {
+        if !on(Bug::TransferForgetsLeader) {
+            let mut inner = self.inner.lock();
+            inner.last_ping_ack = inner.last_ping_ack.max(inner.last_append);
+        }
     }
 
     /// Returns whether this node has acknowledged a leader's ping within the longest election

@@ -125,6 +125,8 @@ pub struct Node<E: Env> {
     abstains_until: Duration,
     /// The number of reasons why this node starts no election. Its start is the first.
     election_holds: Mutex<u32>,
+    /// Held while this node decides about a vote, so that none overtakes one in a leadership transfer.
+    voting: tokio::sync::Mutex<()>,
     /// Set if this node was recovered as the single member of its Region (`recover.rs`). The
     /// replicated state may not contain the recovery yet.
     recovery: Option<Recovery>,
@@ -263,6 +265,7 @@ impl<E: Env> Node<E> {
             installing: Mutex::new(None),
             abstains_until,
             election_holds: Mutex::new(1),
+            voting: tokio::sync::Mutex::new(()),
             recovery: record.recovery,
             is_recovery_recorded: AtomicBool::new(false),
             contested: AtomicBool::new(false),

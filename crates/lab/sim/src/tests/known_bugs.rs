@@ -149,6 +149,7 @@ const FOUND: &[Case] = &[
     staged(Bug::RemovedNodeForgotten, Scene::IsolatedRemoval, "STALE"),
     staged(Bug::KeepLeaseAsLeader, Scene::BriefLeader, "STALE"),
     staged(Bug::TransferLikeElection, Scene::UnansweredTransfer, "STALE"),
+    staged(Bug::TransferForgetsLeader, Scene::LateTransferVote, "STALE"),
     staged(Bug::DeletionByOneClock, Scene::MissedDeletion, "REGION TIME ran ahead"),
     staged(Bug::LogNotScrubbed, Scene::MissedDeletion, "NOT PURGED"),
     staged(Bug::StateNotPurged, Scene::MissedDeletion, "NOT PURGED"),

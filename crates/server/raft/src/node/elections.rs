@@ -23,6 +23,15 @@ impl<E: Env> Drop for ElectionHold<'_, E> {
     }
 }
 
+/// Reports a vote in a leadership transfer once openraft has it, also if its caller is gone by then.
+struct TransferVote<'a>(&'a LeaseManager);
+
+impl Drop for TransferVote<'_> {
+    fn drop(&mut self) {
+        self.0.on_transfer_vote();
+    }
+}
+
 impl<E: Env> Node<E> {
     /// Keeps a node that is about to stop from being elected.
     pub fn leave_elections(&self) {
@@ -74,9 +83,15 @@ impl<E: Env> Node<E> {
         if leadership_transfer && !self.reaches(candidate.node_id).await {
             return unreachable(candidate.node_id);
         }
+        let _turn = self.voting.lock().await;
         if !self.leases.may_vote_for(candidate, leadership_transfer, self.env.boot_now()) {
             return PeerResponse::Failed("this node follows a leader".to_owned());
         }
+        // This node's own election does not wait for its turn, so the report also comes first.
+        let _report = leadership_transfer.then(|| {
+            self.leases.on_transfer_vote();
+            TransferVote(&self.leases)
+        });
         // A transfer counts for whichever leader this node follows, since its winner exempts nobody.
         let followed = self.log.saved_vote().filter(|_| leadership_transfer);
         rpc.leadership_transfer_from =

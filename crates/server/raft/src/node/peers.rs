@@ -189,6 +189,7 @@ impl<E: Env> Node<E> {
         match request {
             PeerRequest::Append { rpc, disk } => {
                 self.note_leader_contact();
+                self.leases.on_append(self.env.boot_now());
                 self.disks.record_counters([(from, disk)]);
                 let range = crate::wire::AppendRange::of(&rpc);
                 let appended = self.raft.append_entries(rpc).await.map(|it| range.response(&it));
