@@ -251,6 +251,24 @@ def test_a_terminating_haproxy_keeps_the_spelling_of_headers(haproxies):
     assert b"\r\nContent-Length: " in response and b"\r\nx-amzn-RequestId: " in response
 
 
+def test_an_operator_frees_full_disks_through_the_balancer(binary, tmp_path):
+    with Region(binary, tmp_path, configure) as region:
+        wait_until(lambda: all(map(has_shared_name, region.nodes)))
+        with Haproxy(region, "pass-through") as balancer:
+            for node in region.nodes:
+                node.stop()
+            for node in region.nodes:
+                node.start(KEYWARD_AUDIT_RESERVE_BYTES=str(1 << 60))
+            for node in region.nodes:
+                wait_until(lambda node=node: "audit prune" in node.log.read_text())
+                balancer.wait_for(node, "DOWN")
+            files = ["--ca", region.ca, "--cert", tmp_path / "operator.pem", "--key", tmp_path / "operator.key"]
+            options = [*files, "--endpoint", f"localhost:{balancer.grpc_port}", "--timeout=60", "--output=json"]
+            assert len(json.loads(run(binary, "cluster", "status", *options))["Nodes"]) == 3
+            pruned = json.loads(run(binary, "audit", "prune", "--keep-days=0", "--without-backup", *options))
+            assert [node["RemovedRecords"] > 0 for node in pruned["Nodes"]] == [True] * 3
+
+
 def test_a_rolling_restart_fails_no_call(region, haproxies):
     leader = region.leader()
     with Load(haproxies) as load:
