@@ -7,7 +7,8 @@ import subprocess
 import tarfile
 
 import pytest
-from support import OTHER_REGION, REGION, Regions, wait_until
+from support import OTHER_REGION, REGION, ROOT, Regions, wait_until
+from test_access_commands import Person
 
 USER = "arn:aws:iam::111122223333:user/"
 
@@ -113,3 +114,31 @@ def test_a_dead_link_and_a_region_that_does_not_respond_are_reported(regions, tm
     result = diagnose(regions, *nobody, "--archive", tmp_path / "down.tar.gz", "--output", "json")
     assert {one["Result"] for one in json.loads(result.stdout)["Findings"]} == {"unknown"}
     assert (result.returncode, (tmp_path / "down.tar.gz").exists()) == (1, True)
+
+
+def test_a_root_in_a_plain_file_beside_stronger_ones_is_a_problem(binary, tmp_path):
+    def leave_file(node):
+        (root,) = (one["Root"] for one in site("root list")["Roots"] if one["Node"] == node)
+        files = f"--params {tmp_path}/params-{node} --credential {tmp_path}/passphrase"
+        site(f"root rotate {node} {root} passphrase {files}")
+
+    (tmp_path / "passphrase").write_text("correct horse battery staple")
+    (tmp_path / "passphrase").chmod(0o600)
+    with Regions(binary, "--nodes", "3", names=[REGION]) as regions:
+        site = Person(regions, regions.env[REGION])
+        assert findings(regions, "roots").startswith("ok")
+        leave_file(1)
+        leave_file(3)
+        assert re.fullmatch(r"problem: plain files .*: file:\w+ of node 2", findings(regions, "roots"))
+        leave_file(2)
+        assert findings(regions, "roots").startswith("ok")
+
+        # The repair of a lost node stops before it reaches a machine.
+        (tmp_path / "region").mkdir()
+        (tmp_path / "region/env").write_text("")
+        (tmp_path / "region/keyward.toml").write_text('[root]\nprovider = "file"\n')
+        repair = (ROOT / "docs/operate/lost-machines.md").read_text().split("## One node")[1].split("```")[1]
+        env = regions.env[REGION] | {"PATH": f"{os.path.dirname(binary)}:{os.environ['PATH']}"}
+        script = "prepare() { echo prepared; exit 1; }" + repair.removeprefix("sh")
+        result = subprocess.run(["bash", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+        assert (result.returncode, result.stdout) == (1, "") and "a root in a plain file" in result.stderr

@@ -17,6 +17,8 @@ const NAMES_MAX: usize = 5;
 const NODE_CERTIFICATE_LEFT_MIN: i64 = 7 * DAY;
 /// Every TLS library accepts the files of so many former CAs, except for GnuTLS.
 const FORMER_AUTHORITIES_MAX: u32 = 6;
+/// The id of a root begins with its provider.
+const FILE_ROOT_PREFIX: &str = "file:";
 /// The lag of a link that counts as a problem.
 const LAG_MAX_MS: u64 = 60_000;
 
@@ -280,6 +282,15 @@ fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> Str
     format!("all {} nodes serve", status.nodes.len())
 }
 
+/// Returns the roots in plain files, if a node does without one. The Region is only as safe as its weakest root.
+fn odd_file_roots(roots: &[v1::Root]) -> Vec<String> {
+    let files = || roots.iter().filter(|root| root.root_id.starts_with(FILE_ROOT_PREFIX));
+    if roots.iter().all(|root| files().any(|file| file.node_id == root.node_id)) {
+        return Vec::new();
+    }
+    files().map(|root| format!("{} of node {}", root.root_id, root.node_id)).collect()
+}
+
 fn roots(check: &mut Check, listed: &v1::ListRootsResponse) -> String {
     let flawed = |root: &v1::Root| {
         let flaw = match root.health.as_str() {
@@ -296,6 +307,12 @@ fn roots(check: &mut Check, listed: &v1::ListRootsResponse) -> String {
     };
     let flawed: Vec<String> = listed.roots.iter().filter_map(flawed).collect();
     check.add_list(Severity::Problem, "roots in trouble", &flawed, "keyward root list");
+    check.add_list(
+        Severity::Problem,
+        "plain files that open every key, although other nodes have no such root",
+        &odd_file_roots(&listed.roots),
+        "keyward root rotate NODE ROOT PROVIDER (docs/operate/roots.md)",
+    );
     if !listed.cycle_warning.is_empty() {
         check.add(Severity::Problem, &listed.cycle_warning, "keyward root add");
     }
