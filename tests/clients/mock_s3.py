@@ -46,6 +46,14 @@ class MockS3(http.server.ThreadingHTTPServer):
         # The bucket's policy denies a write without these headers.
         self.demanded: dict[str, str] = {}
         self.is_throttling = False
+        # The response to a write with a condition, if it has none, and that to a listing of versions, if it fails.
+        self.no_conditions: Response = (501, b"")
+        self.no_versions: Response | None = None
+        # As with a retention policy of Google's: no object can be replaced or deleted.
+        self.is_write_once = False
+        # A lifecycle rule has moved these objects to an archive.
+        self.archived: set[str] = set()
+        self.listings = 0
         self.ended, self.lock = threading.Event(), threading.Lock()
 
     @property
@@ -87,7 +95,14 @@ class Handler(http.server.BaseHTTPRequestHandler):
             return error(403, "AccessDenied")
         if self.server.is_throttling:
             return error(503, "SlowDown")
+        if "versions" in query and self.server.no_versions:
+            return self.server.no_versions
+        if self.command == "GET" and name in self.server.archived:
+            return error(403, "InvalidObjectState")
+        if self.command in ["PUT", "DELETE"] and self.server.is_write_once and name in self.server.objects:
+            return (412, b"") if self.headers.get("if-none-match") else error(403, "RetentionPolicyNotMet")
         if "prefix" in query:
+            self.server.listings += 1
             return 200, f"<Result>{fields(Name='bucket', MaxKeys=PAGE)}{self.page(query)}</Result>".encode()
         if self.command in ["GET", "HEAD"]:
             content = self.server.versions.get(name, [None])[int(query.get("versionId", -1))]
@@ -124,7 +139,7 @@ class Handler(http.server.BaseHTTPRequestHandler):
         if any(self.headers.get(header) != value for header, value in self.server.demanded.items()):
             return error(403, "AccessDenied")
         if self.headers.get("if-none-match") and (name in self.server.objects or not self.server.has_conditions):
-            return 412 if self.server.has_conditions else 501, b""
+            return (412, b"") if self.server.has_conditions else self.server.no_conditions
         self.server.versions[name] = [*self.server.versions.get(name, []), body]
         return 200, b""
 

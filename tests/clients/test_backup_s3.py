@@ -13,7 +13,7 @@ import botocore.config
 import botocore.exceptions
 import pytest
 from backup_support import Job, with_old_records
-from mock_s3 import mock_s3
+from mock_s3 import error, mock_s3
 from programs import program
 from support import OTHER_REGION, accepts_connections, reserve_ports, run, wait_until
 
@@ -136,6 +136,49 @@ def test_deleted_and_overwritten_objects_are_read_from_their_versions(s3_regions
         assert keys_in(job, "--s3-versions") == count
     job("verify", "--s3-versions")
     assert "only for commands that read" in job.fails("run", "--s3-versions", status=2)
+
+
+def test_a_check_for_deleted_objects_that_fails_has_not_passed(job, store):
+    job("run")
+    newest = job("run")["Snapshot"].removeprefix("s3://bucket/")
+    store.versions[newest].append(None)
+    store.no_versions = error(503, "SlowDown")
+    assert "SlowDown" in job.fails("fetch", "--snapshot", "throttled")
+    store.no_versions = error(403, "AccessDenied")
+    assert "not checked for deleted objects" in job.call("backup", "fetch", "--snapshot", "denied").stderr
+    store.no_versions = error(501, "NotImplemented")
+    assert job.call("backup", "fetch", "--snapshot", "unversioned").stderr == ""
+
+
+def test_versions_are_not_listed_again_for_each_part(s3_regions, job, store):
+    def listings(*options):
+        before = store.listings
+        keys_in(job, *options)
+        return store.listings - before
+
+    with job.following():
+        for count in range(keys_in(job) + 1, keys_in(job) + 13):
+            s3_regions.keyward("key", "create")
+            wait_until(lambda count=count: keys_in(job) == count)
+    assert listings("--s3-versions") <= listings()
+
+
+def test_a_bucket_that_forbids_replacing_objects(s3_regions, job, store):
+    store.is_write_once = True
+    for _ in range(5):
+        s3_regions.keyward("key", "create")
+        assert job("run")["Problems"] == []
+    assert all(len(versions) == 1 for versions in store.versions.values())
+    assert [(trail["Status"], trail["Unprotected"]) for trail in job.trails().values()] == [("intact", 0)]
+    store.is_write_once = False
+    job("run")
+    assert len([name for name in store.objects if "/manifests/0" in name]) == 9
+
+
+def test_a_store_that_rejects_conditions_with_status_400(job, store):
+    store.has_conditions, store.no_conditions = False, error(400, "NotImplemented")
+    job("run")
+    assert len(job.snapshots()) == 1
 
 
 def test_a_job_catches_up_after_throttling(s3_regions, job, store):

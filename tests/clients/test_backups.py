@@ -282,6 +282,26 @@ def test_a_directory_that_cannot_be_used_gets_a_clear_error(stored):
     assert not draft.exists()
 
 
+SYNCS_NO_DIRECTORY = """
+#include <errno.h>
+#include <sys/stat.h>
+#include <sys/syscall.h>
+#include <unistd.h>
+int fsync(int file) {
+    struct stat found;
+    if (fstat(file, &found) == 0 && S_ISDIR(found.st_mode)) return errno = EINVAL, -1;
+    return syscall(SYS_fsync, file);
+}
+"""
+
+
+def test_a_share_that_cannot_sync_a_directory(job, tmp_path):
+    (tmp_path / "share.c").write_text(SYNCS_NO_DIRECTORY)
+    subprocess.run(["cc", "-shared", "-fPIC", "-o", "share.so", "share.c"], cwd=tmp_path, check=True)
+    job("run", LD_PRELOAD=str(tmp_path / "share.so"))
+    job("verify")
+
+
 def test_the_audit_trail_is_copied_although_no_snapshot_can_be_taken(regions, stored):
     job, obstacle = stored, node_directory(regions) / "data/.snapshot"
     before = job.trails()["node-1"]["Last"]

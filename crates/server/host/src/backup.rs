@@ -1,7 +1,7 @@
 //! `keyward backup`: copies snapshots and audit trails to a store, and reads them back
 //! (`docs/decisions/0027-scheduled-backups.md`).
 //!
-//! * `layout.rs` and `parts.rs`: the names of the objects, and the manifest.
+//! * `layout.rs` and `parts.rs`: the names of the objects. `manifest.rs`: what a store knows besides.
 //! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`
 //!   and `retention.rs`. `follow.rs` stores the changes between two runs.
 //! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, `verify.rs` verifies,
@@ -14,6 +14,7 @@ mod chain_ends;
 pub(crate) mod contents;
 mod follow;
 pub(crate) mod layout;
+mod manifest;
 pub(crate) mod parts;
 mod record;
 mod redating;

@@ -77,6 +77,13 @@ impl Failure {
         self.code.as_deref()
     }
 
+    /// Sets the name of the error that a server has returned.
+    #[must_use]
+    pub fn with_code(mut self, code: &str) -> Self {
+        self.code = Some(code.to_owned());
+        self
+    }
+
     /// Returns what has failed.
     pub fn message(&self) -> &str {
         &self.message

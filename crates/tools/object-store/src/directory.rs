@@ -35,7 +35,11 @@ fn create_directory(path: &Path) -> io::Result<()> {
 }
 
 fn sync_parent(path: &Path) -> io::Result<()> {
-    File::open(path.parent().unwrap_or(path))?.sync_all()
+    match File::open(path.parent().unwrap_or(path))?.sync_all() {
+        // Some network file systems cannot sync a directory. Their server has it once a call returns.
+        Err(error) if error.kind() == ErrorKind::InvalidInput => Ok(()),
+        synced => synced,
+    }
 }
 
 impl Directory {
@@ -119,6 +123,12 @@ impl Directory {
             Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
             Err(error) => Err(file_failure("read", &path)(error)),
         }
+    }
+
+    pub(crate) fn read_start(&self, name: &str, limit: u64) -> Result<Vec<u8>, Failure> {
+        let (path, mut bytes) = (self.path(name), Vec::new());
+        let read = File::open(&path).and_then(|file| file.take(limit).read_to_end(&mut bytes));
+        read.map(|_| bytes).map_err(file_failure("read", &path))
     }
 
     pub(crate) fn download(&self, name: &str, mut target: &File) -> Result<(), Failure> {

@@ -29,6 +29,11 @@ use directory::Directory;
 use s3::Bucket;
 pub use s3::options::S3Options;
 
+/// S3's error for an object that must be restored from an archive before it can be read.
+const ARCHIVED: &str = "InvalidObjectState";
+/// The code of every other failure with the status 403, for which stores have many names.
+const FORBIDDEN: &str = "Forbidden";
+
 /// An object in a listing.
 #[derive(Clone, Debug)]
 pub struct Object {
@@ -49,6 +54,15 @@ pub enum Existing {
     Replace,
 }
 
+/// Whether a store was searched for objects behind delete markers.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum HiddenScan {
+    /// It was, or it has no versions.
+    Complete,
+    /// The credentials may not list versions.
+    Denied,
+}
+
 /// A store.
 pub struct Store(Backend);
 
@@ -65,6 +79,12 @@ type Visit<'a> = &'a mut dyn FnMut(Object);
 pub fn file_failure(action: &str, path: &Path) -> impl FnOnce(io::Error) -> Failure + use<> {
     let what = format!("cannot {action} {}", path.display());
     move |error| Failure::new(format!("{what}: {error}"))
+}
+
+/// Returns whether a read has failed because the object is in an archive, such as S3's Glacier.
+#[must_use]
+pub fn is_archived(failure: &Failure) -> bool {
+    failure.code() == Some(ARCHIVED)
 }
 
 fn already_exists(url: &str) -> Failure {
@@ -137,12 +157,11 @@ impl Store {
         })
     }
 
-    /// Visits the objects that [`Self::scan`] omits because a delete marker hides them. Fails if the
-    /// store does not list versions.
-    pub fn scan_hidden<'a>(&'a self, folder: &'a str, visit: Visit<'a>) -> Call<'a, ()> {
+    /// Visits the objects that [`Self::scan`] omits because a delete marker hides them.
+    pub fn scan_hidden<'a>(&'a self, folder: &'a str, visit: Visit<'a>) -> Call<'a, HiddenScan> {
         Box::pin(async move {
             match &self.0 {
-                Backend::Directory(_) => Ok(()),
+                Backend::Directory(_) => Ok(HiddenScan::Complete),
                 Backend::Bucket(bucket) => bucket.scan_hidden(folder, visit).await,
             }
         })
@@ -167,6 +186,16 @@ impl Store {
             match &self.0 {
                 Backend::Directory(directory) => directory.read(name, limit),
                 Backend::Bucket(bucket) => bucket.read(name, limit).await,
+            }
+        })
+    }
+
+    /// Reads at least the first `bytes` bytes of an object, or all of a shorter one.
+    pub fn read_start<'a>(&'a self, name: &'a str, bytes: u64) -> Call<'a, Vec<u8>> {
+        Box::pin(async move {
+            match &self.0 {
+                Backend::Directory(directory) => directory.read_start(name, bytes),
+                Backend::Bucket(bucket) => bucket.read_start(name, bytes).await,
             }
         })
     }
@@ -213,6 +242,18 @@ impl Store {
             let mut draft = self.draft()?;
             draft.write_all(bytes).map_err(file_failure("write", draft.path()))?;
             self.put_draft(name, draft, existing).await
+        })
+    }
+
+    /// Stores an object in place of an existing one. Returns false if the store forbids replacing it.
+    pub fn replace<'a>(&'a self, name: &'a str, bytes: &'a [u8]) -> Call<'a, bool> {
+        Box::pin(async move {
+            match self.put(name, bytes, Existing::Replace).await {
+                Err(failure) if failure.code() == Some(FORBIDDEN) && self.has(name).await? => {
+                    Ok(false)
+                }
+                stored => stored.map(|()| true),
+            }
         })
     }
 

@@ -4,6 +4,8 @@ mod http;
 mod listing;
 pub(crate) mod options;
 
+use std::cell::RefCell;
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use tempfile::NamedTempFile;
 
 use self::http::{Endpoint, Error, Request, Sink, Upload};
 use self::options::S3Options;
-use crate::{Existing, already_exists, file_failure};
+use crate::{ARCHIVED, Existing, FORBIDDEN, already_exists, file_failure};
 
 /// The largest object that S3 takes in one request.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
@@ -31,6 +33,8 @@ pub(crate) struct Bucket {
     encryption: Vec<(&'static str, String)>,
     /// Whether objects are read as they were first written, also behind delete markers.
     reads_versions: bool,
+    /// The first version of each object that a listing of versions has shown.
+    first_version_ids: RefCell<BTreeMap<String, String>>,
 }
 
 impl Bucket {
@@ -62,6 +66,7 @@ impl Bucket {
             root: if options.s3_virtual_hosted { String::new() } else { format!("/{name}") },
             encryption: options.encryption()?,
             reads_versions: options.s3_versions,
+            first_version_ids: RefCell::default(),
         })
     }
 
@@ -75,7 +80,15 @@ impl Bucket {
 
     fn failure(&self, action: &str, name: &str, error: &Error) -> Failure {
         let (url, endpoint) = (self.url(name), &self.endpoint.url);
-        Failure::new(format!("cannot {action} {url} at {endpoint}: {error}")).next(error.hint())
+        let failure = Failure::new(format!("cannot {action} {url} at {endpoint}: {error}"));
+        let failure = failure.next(error.hint());
+        if error.is_code(ARCHIVED) {
+            failure.with_code(ARCHIVED)
+        } else if error.is_status(403) {
+            failure.with_code(FORBIDDEN)
+        } else {
+            failure
+        }
     }
 
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
@@ -86,7 +99,11 @@ impl Bucket {
     }
 
     async fn get(&self, name: &str, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
-        let mut request = self.request(Method::GET, name);
+        let range = match sink {
+            Sink::Start(bytes) => vec![("range", format!("bytes=0-{}", bytes - 1))],
+            Sink::Memory(_) | Sink::File(..) => Vec::new(),
+        };
+        let mut request = Request { headers: &range, ..self.request(Method::GET, name) };
         if self.reads_versions {
             request.query.extend(self.version_of(name).await?.map(|id| ("versionId".into(), id)));
         }
@@ -105,6 +122,11 @@ impl Bucket {
             Err(error) if error.is_code("NoSuchKey") => Ok(None),
             read => read.map(Some).map_err(|error| self.failure("read", name, &error)),
         }
+    }
+
+    pub(crate) async fn read_start(&self, name: &str, bytes: u64) -> Result<Vec<u8>, Failure> {
+        let read = self.get(name, Sink::Start(bytes)).await;
+        read.map_err(|error| self.failure("read", name, &error))
     }
 
     pub(crate) async fn download(&self, name: &str, file: &File) -> Result<(), Failure> {
@@ -127,7 +149,7 @@ impl Bucket {
         (request.upload, request.if_new) = (Some(&upload), existing == Existing::Keep);
         request.headers = &self.encryption;
         let mut sent = self.endpoint.send(&request, Sink::Memory(PAGE_BYTES_MAX)).await;
-        if request.if_new && sent.as_ref().is_err_and(|error| error.is_status(501)) {
+        if request.if_new && sent.as_ref().is_err_and(Error::is_not_implemented) {
             // The store has no conditional writes.
             request.if_new = false;
             sent = self.endpoint.send(&request, Sink::Memory(PAGE_BYTES_MAX)).await;

@@ -7,7 +7,7 @@ use std::path::Path;
 use futures_util::{StreamExt, stream};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
-use keyward_object_store::{Store, file_failure};
+use keyward_object_store::{HiddenScan, Store, file_failure};
 use keyward_snapshot::Header;
 use keyward_terminal::output::errln;
 use keyward_terminal::{AtomicFile, Failure};
@@ -167,8 +167,12 @@ async fn check_hidden(
             hidden = Some(object.name);
         }
     };
-    // Many stores, and many credentials, list no versions. The time that was reached then has to do.
-    drop(store.scan_hidden(folder, note).await);
+    if store.scan_hidden(folder, note).await? == HiddenScan::Denied {
+        errln!(
+            "warning: {} was not checked for deleted objects: that needs s3:ListBucketVersions",
+            store.url(folder)
+        );
+    }
     hidden.map_or(Ok(()), |name| {
         Err(Failure::new(format!(
             "{} was deleted, but the bucket still has it behind a delete marker",

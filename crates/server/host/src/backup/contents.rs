@@ -13,7 +13,8 @@ use keyward_terminal::{AtomicFile, ConnectArgs, Failure};
 use serde_json::{Value, json};
 
 use super::chain::{Chain, Choice};
-use super::layout::{self, Manifest, StoredSnapshot, Trails};
+use super::layout::{self, StoredSnapshot, Trails};
+use super::manifest::Manifest;
 use super::{StoreArgs, format_time, parts};
 
 /// The options of `keyward backup fetch`.

@@ -2,29 +2,27 @@
 //!
 //! ```text
 //! manifest.json
+//! manifests/00000000000000000007-1a2b3c4d.json, only if that cannot be replaced
 //! snapshots/eu-west-1-20261102T120000.120Z-1a2b3c4d.snapshot
 //! changes/HISTORY/00000000000000000042-40-20261102T120003.250Z-MARK-HASH.part
 //! audit/node-1/audit-00000000000000000001.jsonl.gz
 //! ```
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::fmt;
 
-use keyward_audit::{CommittedHeads, SegmentCopy};
+use keyward_audit::SegmentCopy;
 use keyward_model::{NodeId, Region};
-use keyward_object_store::{Existing, Object, Store};
+use keyward_object_store::{Object, Store};
 use keyward_snapshot::Header;
 use keyward_terminal::Failure;
-use serde::{Deserialize, Serialize};
 use time::format_description::StaticFormatDescription;
 use time::macros::format_description;
 use time::{OffsetDateTime, PlainDateTime};
 
+use super::manifest::Manifest;
 use super::redating::Redated;
 
-const MANIFEST: &str = "manifest.json";
-const MANIFEST_BYTES_MAX: u64 = 64 << 20;
-const FORMAT: u32 = 1;
 pub const SNAPSHOTS: &str = "snapshots";
 const AUDIT: &str = "audit";
 const TIME: StaticFormatDescription =
@@ -41,86 +39,6 @@ pub fn time_in_name(ms: i64) -> Result<String, Failure> {
 pub fn parse_time_in_name(text: &str) -> Option<i64> {
     let time = PlainDateTime::parse(text, TIME).ok()?.assume_utc();
     Some(time.unix_timestamp() * 1000 + i64::from(time.millisecond()))
-}
-
-/// What a store knows beyond its files. It is the only object that is ever replaced.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct Manifest {
-    format: u32,
-    pub region: String,
-    pub region_id: String,
-    /// The certificates of the authorities that the Region has had, DER in hexadecimal.
-    pub authorities: BTreeSet<String>,
-    /// By the name of the trail.
-    pub trails: BTreeMap<String, TrailRecord>,
-    /// The last snapshot that the Region has recorded.
-    #[serde(default)]
-    pub recorded: Option<RecordedSnapshot>,
-    /// The last snapshot before each return to older state. Only a person deletes these objects.
-    #[serde(default)]
-    pub kept: BTreeSet<String>,
-    /// The last snapshot that a recovery key opens. Retention keeps it.
-    #[serde(default)]
-    pub recoverable: Option<String>,
-    #[serde(default)]
-    pub redated: Redated,
-}
-
-/// A snapshot, and when the Region recorded that it is stored.
-#[derive(Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct RecordedSnapshot {
-    pub name: String,
-    pub stored_ms: i64,
-}
-
-/// What the copy of a trail must have.
-#[derive(Clone, Default, Serialize, Deserialize)]
-#[serde(rename_all = "PascalCase")]
-pub struct TrailRecord {
-    /// The oldest record that retention has kept, and the committed heads of the copied records.
-    pub heads: CommittedHeads,
-    /// The newest record that the node is known to have committed.
-    pub committed: u64,
-    /// The response of SignAuditHeads that covers the copied records, hexadecimal.
-    #[serde(default)]
-    pub signed: Option<String>,
-}
-
-impl Manifest {
-    pub fn new(header: &Header) -> Self {
-        Self {
-            format: FORMAT,
-            region: header.region.clone(),
-            region_id: header.region_id.clone(),
-            authorities: BTreeSet::new(),
-            trails: BTreeMap::new(),
-            recorded: None,
-            kept: BTreeSet::new(),
-            recoverable: None,
-            redated: Redated::default(),
-        }
-    }
-
-    pub async fn read(store: &Store) -> Result<Option<Self>, Failure> {
-        let Some(json) = store.read(MANIFEST, MANIFEST_BYTES_MAX).await? else { return Ok(None) };
-        let url = store.url(MANIFEST);
-        match serde_json::from_slice::<Self>(&json) {
-            Ok(manifest) if manifest.format == FORMAT => Ok(Some(manifest)),
-            Ok(_) => Err(Failure::new(format!("a later version of Keyward has written {url}"))
-                .next("use that version")),
-            Err(_) => Err(Failure::new(format!("{url} is damaged, or is not Keyward's")).next(
-                "give the backups a directory or prefix of their own. If they have one, move the \
-                 file away: the next backup writes a new one",
-            )),
-        }
-    }
-
-    pub async fn write(&self, store: &Store) -> Result<(), Failure> {
-        let json = serde_json::to_vec(self).map_err(Failure::from_error)?;
-        store.put(MANIFEST, &json, Existing::Replace).await
-    }
 }
 
 /// A snapshot in a store.

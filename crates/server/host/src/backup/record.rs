@@ -8,7 +8,8 @@ use keyward_snapshot::Header;
 use keyward_state::{JournalPosition, RegionVersion};
 use keyward_terminal::Failure;
 
-use super::layout::{self, Manifest, RecordedSnapshot};
+use super::layout;
+use super::manifest::{Manifest, RecordedSnapshot};
 use super::parts::{self, StoredPart};
 use super::run::{Report, Stored};
 

@@ -8,7 +8,8 @@ use keyward_snapshot::{Header, Part};
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
-use super::layout::{self, Manifest, StoredSnapshot};
+use super::layout::{self, StoredSnapshot};
+use super::manifest::Manifest;
 use super::parts::{self, StoredPart};
 use super::snapshots::{self, SAME_MOMENT_MS};
 

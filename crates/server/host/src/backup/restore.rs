@@ -12,7 +12,8 @@ use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure};
 
 use super::chain::{Chain, Choice, Gaps};
-use super::layout::{self, Manifest};
+use super::layout;
+use super::manifest::Manifest;
 use super::{StoreArgs, parts, snapshots};
 use crate::snapshot::{download_directory, read_store};
 

@@ -14,7 +14,8 @@ use keyward_proto::v1;
 use keyward_snapshot::Header;
 use keyward_terminal::Failure;
 
-use super::layout::{self, Manifest, StoredSnapshot, newest_trail};
+use super::layout::{self, StoredSnapshot, newest_trail};
+use super::manifest::Manifest;
 use super::run::Report;
 use super::trails::FILE_BYTES_MAX;
 use super::{parts, snapshots};

@@ -12,7 +12,8 @@ use keyward_terminal::output::{self, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::json;
 
-use super::layout::{self, Manifest, StoredSnapshot};
+use super::layout::{self, StoredSnapshot};
+use super::manifest::Manifest;
 use super::record::{check_last, confirm, record};
 use super::retention::Retention;
 use super::{follow, format_time, open, signed_heads, snapshots, trails};

@@ -8,7 +8,7 @@ use keyward_proto::v1;
 use keyward_snapshot::{Header, Part};
 use keyward_terminal::Failure;
 
-use super::layout::TrailRecord;
+use super::manifest::TrailRecord;
 
 fn head_in(header: &Header, node: NodeId) -> Option<ChainHead> {
     let head = header.audit_heads.iter().find(|head| head.node == node)?;

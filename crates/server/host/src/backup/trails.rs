@@ -16,7 +16,8 @@ use keyward_proto::v1;
 use keyward_snapshot::AuditPosition;
 use keyward_terminal::Failure;
 
-use super::layout::{self, Manifest, TrailName, Trails, newest_trail};
+use super::layout::{self, TrailName, Trails, newest_trail};
+use super::manifest::Manifest;
 use super::run::Report;
 
 /// A node commits a head at least once a second.

@@ -13,7 +13,8 @@ use serde_json::{Value, json};
 
 use super::chain::{Gaps, join};
 use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
-use super::layout::{Manifest, TrailName, TrailRecord, newest_trail};
+use super::layout::{TrailName, newest_trail};
+use super::manifest::{Manifest, TrailRecord};
 use super::signed_heads::Witnesses;
 use super::{StoreArgs, format_time, parts, snapshots};
 

@@ -72,6 +72,8 @@ pub(super) struct Request<'a> {
 pub(super) enum Sink<'a> {
     Memory(u64),
     File(&'a File, u64),
+    /// Memory, for only so many bytes. A store may ignore a range, and send more.
+    Start(u64),
 }
 
 pub(super) enum Error {
@@ -224,7 +226,8 @@ impl Endpoint {
             )
             .await;
         // A store can reject an upload before it has all of it.
-        if status.is_success() || request.upload.is_none() {
+        let is_cut = |bytes: &Vec<u8>| matches!(sink, Sink::Start(end) if bytes.len() as u64 > end);
+        if (status.is_success() || request.upload.is_none()) && !body.as_ref().is_ok_and(is_cut) {
             reply.keep();
         }
         match status.is_success() {
@@ -247,7 +250,10 @@ impl Endpoint {
     }
 
     async fn receive(&self, reply: &mut Reply, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
-        let (Sink::Memory(limit) | Sink::File(_, limit)) = sink;
+        let limit = match sink {
+            Sink::Memory(limit) | Sink::File(_, limit) => limit,
+            Sink::Start(_) => u64::MAX,
+        };
         let (mut bytes, mut length) = (Vec::new(), 0);
         if let Sink::File(file, _) = sink {
             file.set_len(0).map_err(Error::Disk)?;
@@ -258,10 +264,13 @@ impl Endpoint {
             .ok_or_else(|| self.timed_out())??
         {
             match sink {
-                Sink::Memory(_) => bytes.extend_from_slice(&piece),
+                Sink::Memory(_) | Sink::Start(_) => bytes.extend_from_slice(&piece),
                 Sink::File(file, _) => file.write_all_at(&piece, length).map_err(Error::Disk)?,
             }
             length += piece.len() as u64;
+            if matches!(sink, Sink::Start(end) if length > end) {
+                break;
+            }
         }
         Ok(bytes)
     }
@@ -296,7 +305,12 @@ impl Error {
         matches!(self, Self::Rejected(_, rejection) if rejection.code == wanted)
     }
 
-    fn is_temporary(&self) -> bool {
+    /// Returns whether the store lacks a feature. Stores differ in the status that they send for that.
+    pub(super) fn is_not_implemented(&self) -> bool {
+        self.is_status(501) || self.is_code("NotImplemented")
+    }
+
+    pub(super) fn is_temporary(&self) -> bool {
         matches!(self, Self::Network(_))
             || [408, 429, 500, 502, 503, 504].into_iter().any(|status| self.is_status(status))
             || ["RequestTimeout", "ConditionalRequestConflict"]
@@ -320,6 +334,7 @@ impl Error {
         };
         match (status, code) {
             (_, "NoSuchBucket") => "create the bucket, or correct its name",
+            (_, crate::ARCHIVED) => "restore the object from its archive, and try again",
             (_, "RequestTimeTooSkewed") => "correct this machine's clock",
             (300..=399, _) | (_, "AuthorizationHeaderMalformed") => {
                 "pass the bucket's Region with --s3-region, and its endpoint with --s3-endpoint"

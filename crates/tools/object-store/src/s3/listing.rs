@@ -12,7 +12,7 @@ use time::format_description::well_known::Rfc3339;
 
 use super::http::{Error, Request, Sink};
 use super::{Bucket, PAGE_BYTES_MAX};
-use crate::{Object, Visit};
+use crate::{HiddenScan, Object, Visit};
 
 const PAGES_MAX: usize = 100_000;
 
@@ -89,7 +89,13 @@ fn parse(
 
 impl Bucket {
     pub(crate) async fn scan(&self, folder: &str, visit: Visit<'_>) -> Result<(), Failure> {
-        let (start, visit) = (format!("{folder}/"), &mut |it: Version| visit(it.object));
+        let start = format!("{folder}/");
+        let visit = &mut |it: Version| {
+            if let Some(id) = it.id {
+                self.first_version_ids.borrow_mut().insert(it.object.name.clone(), id);
+            }
+            visit(it.object);
+        };
         let listed = match self.reads_versions {
             true => self.first_versions(&start, visit).await,
             false => self.pages(("list-type", "2"), &start, visit).await,
@@ -97,23 +103,35 @@ impl Bucket {
         listed.map_err(|error| self.failure("list", folder, &error))
     }
 
-    pub(crate) async fn scan_hidden(&self, folder: &str, visit: Visit<'_>) -> Result<(), Failure> {
+    pub(crate) async fn scan_hidden(
+        &self,
+        folder: &str,
+        visit: Visit<'_>,
+    ) -> Result<HiddenScan, Failure> {
         if self.reads_versions {
-            return Ok(());
+            return Ok(HiddenScan::Complete);
         }
         let hidden = &mut |it: Version| {
             if !it.is_latest {
                 visit(it.object);
             }
         };
-        let listed = self.first_versions(&format!("{folder}/"), hidden).await;
-        listed.map_err(|error| self.failure("list the versions of", folder, &error))
+        match self.first_versions(&format!("{folder}/"), hidden).await {
+            Ok(()) => Ok(HiddenScan::Complete),
+            Err(error) if error.is_status(403) => Ok(HiddenScan::Denied),
+            // Stores without versions reject the call in many ways.
+            Err(error @ Error::Rejected(..)) if !error.is_temporary() => Ok(HiddenScan::Complete),
+            Err(error) => Err(self.failure("list the versions of", folder, &error)),
+        }
     }
 
     /// Returns the version to read. An object in a folder is written once, so only its first version
     /// counts. Of any other object, the last one does.
     pub(super) async fn version_of(&self, name: &str) -> Result<Option<String>, Error> {
-        let mut found = None;
+        let mut found = self.first_version_ids.borrow().get(name).cloned();
+        if found.is_some() {
+            return Ok(found);
+        }
         let choose = &mut |it: Version| {
             if it.object.name == name && (found.is_none() || name.contains('/')) {
                 found = it.id;
