@@ -6,16 +6,18 @@
 //!   and `retention.rs`. `follow.rs` stores the changes between two runs.
 //! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, `verify.rs` verifies,
 //!   and `restore.rs` restores. They need no Region.
+//! * `lineage.rs` finds the end of each history, and `sources.rs` gives them to every restore.
 //! * `rehearse.rs`: restores a snapshot, and uses its keys.
 //! * `rule.rs`: the backup rule, and what is in no backup.
 
 mod chain;
 mod chain_ends;
-pub(crate) mod contents;
+mod contents;
 mod follow;
-pub(crate) mod layout;
+mod layout;
+mod lineage;
 mod manifest;
-pub(crate) mod parts;
+mod parts;
 mod record;
 mod redating;
 mod rehearse;
@@ -25,6 +27,7 @@ mod rule;
 mod run;
 mod signed_heads;
 mod snapshots;
+pub(crate) mod sources;
 mod trails;
 mod verify;
 

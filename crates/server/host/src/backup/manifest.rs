@@ -9,6 +9,7 @@ use keyward_terminal::Failure;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
+use super::lineage::Remembered;
 use super::redating::Redated;
 
 /// The jobs of earlier releases read only this object, so it is replaced wherever that is allowed.
@@ -44,6 +45,8 @@ pub struct Manifest {
     pub recoverable: Option<String>,
     #[serde(default)]
     pub redated: Redated,
+    #[serde(default)]
+    pub lineage: Remembered,
 }
 
 /// A snapshot, and when the Region recorded that it is stored.
@@ -79,6 +82,7 @@ impl Manifest {
             kept: BTreeSet::new(),
             recoverable: None,
             redated: Redated::default(),
+            lineage: Remembered::default(),
         }
     }
 

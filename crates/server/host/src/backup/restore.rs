@@ -1,21 +1,16 @@
 //! `keyward backup restore`: fetches a state from a store, and restores it.
 
-use std::collections::BTreeMap;
 use std::path::Path;
 
 use clap::Args;
 use keyward_model::Timestamp;
 use keyward_node::RestoreArgs;
 use keyward_object_store::Store;
-use keyward_state::JournalPosition;
-use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure};
 
 use super::chain::{Chain, Choice, Gaps};
-use super::layout;
-use super::manifest::Manifest;
-use super::{StoreArgs, parts, snapshots};
-use crate::snapshot::{download_directory, read_store};
+use super::layout::StoredSnapshot;
+use super::{StoreArgs, sources};
 
 /// The options of `keyward backup restore`.
 #[derive(Args)]
@@ -28,7 +23,7 @@ pub struct RestoreFromStore {
     /// several times
     #[arg(long, value_name = "ID|ARN", requires = "at")]
     undo: Vec<String>,
-    /// Take this snapshot of `keyward backup list`, with the changes after it, for the newest state
+    /// Begin with this snapshot of `keyward backup list`, and the changes after it. Later states are merged
     #[arg(long, value_name = "NAME")]
     snapshot_name: Option<String>,
     /// Restore although parts of the newest state are missing or damaged. The intact ones are merged
@@ -41,26 +36,16 @@ pub struct RestoreFromStore {
 }
 
 pub async fn restore(connect: &ConnectArgs, mut args: RestoreFromStore) -> Result<(), Failure> {
-    let (store, downloads) = (args.store.open(connect)?, download_directory()?);
-    let used = args.fetch(&store, downloads.path()).await?;
-    let mut contents = read_store(&store, &args.restore.header()?, downloads.path()).await?;
-    // The plan calls what it cannot use lost, and must not also recommend it.
-    if let (Some((name, taken_ms)), Some(_)) =
-        (&mut contents.newest_snapshot, &args.restore.later.with_gaps)
-        && name == used.name()
-    {
-        *taken_ms = used.taken_ms;
-    }
+    let (store, downloads) = (args.store.open(connect)?, sources::download_directory()?);
+    let fetched = args.fetch(&store, downloads.path()).await?;
+    let base = args.restore.header()?;
+    let contents = sources::read(&store, (&base, Some(&fetched)), downloads.path()).await?;
     keyward_node::restore(connect, connect.output, &args.restore, Some(&contents)).await
 }
 
 impl RestoreFromStore {
     /// Returns the snapshot that the newest state begins with.
-    async fn fetch(
-        &mut self,
-        store: &Store,
-        directory: &Path,
-    ) -> Result<layout::StoredSnapshot, Failure> {
+    async fn fetch(&mut self, store: &Store, directory: &Path) -> Result<StoredSnapshot, Failure> {
         let (mut file, later) = (directory.join("newest"), &mut self.restore.later);
         let chain =
             Chain::find(store, Choice { name: self.snapshot_name.as_deref(), at: None }, &file)
@@ -81,36 +66,6 @@ impl RestoreFromStore {
                 .await?;
         }
         self.restore.file = file;
-        self.restore.later.history_ends = history_ends(store, &chain.header.history).await?;
         Ok(chain.snapshot)
     }
-}
-
-/// Returns the last snapshot of each history but `current`, and where the parts after it end.
-async fn history_ends(
-    store: &Store,
-    current: &str,
-) -> Result<Vec<(String, JournalPosition)>, Failure> {
-    // `read_store` warns of a manifest that cannot be read.
-    let kept = Manifest::read(store).await.ok().flatten().map(|it| it.kept).unwrap_or_default();
-    let mut ends = BTreeMap::new();
-    for snapshot in
-        layout::snapshots(store).await?.iter().filter(|it| kept.contains(&it.object.name))
-    {
-        let (name, header) = (snapshot.name(), snapshots::read(store, snapshot).await?.ok());
-        match header.and_then(|(header, _)| Some((header.position()?, header.history))) {
-            Some((end, history)) => drop(ends.insert(history, (name.to_owned(), end))),
-            None => errln!(
-                "warning: {name} ends an earlier history, and is damaged or from before Region \
-                 version 11. Unless it was restored or merged, it may have further keys and revocations"
-            ),
-        }
-    }
-    ends.remove(current);
-    parts::scan(store, |part| match ends.get_mut(part.history()) {
-        Some((_, end)) if end.number < part.end.number => *end = part.end,
-        _ => {}
-    })
-    .await?;
-    Ok(ends.into_values().collect())
 }

@@ -1,18 +1,20 @@
 //! `keyward snapshot restore`: creates a Region again from its backup. What becomes of the state is
 //! decided by [`keyward_state::restore`].
 //!
-//! * `plan.rs` works out the result, and changes nothing. It reads `sources.rs` and
+//! * `plan.rs` works out the result, and changes nothing. It reads `sources.rs`, `ends.rs` and
 //!   `audit_losses.rs`, issues certificates in `first_node.rs`, and checks paths in `target.rs`.
 //! * `install.rs` carries out the plan.
-//! * `report.rs` prints both, with `warnings.rs`.
+//! * `report.rs` prints both, with `verdict.rs` and `warnings.rs`.
 
 mod audit_losses;
+mod ends;
 mod first_node;
 mod install;
 mod plan;
 mod report;
 mod sources;
 mod target;
+mod verdict;
 mod warnings;
 
 use std::path::PathBuf;
@@ -23,6 +25,7 @@ use keyward_snapshot::Header;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
+pub use self::ends::StoredEnd;
 use self::plan::Plan;
 use self::report::Report;
 use super::RootsArgs;
@@ -61,7 +64,8 @@ pub struct RestoreArgs {
     /// Check all inputs and show the plan, but change nothing
     #[arg(long)]
     dry_run: bool,
-    /// Fail if the plan lists lost keys or key material, a newer snapshot, or a damaged audit trail
+    /// Fail if the plan lists lost keys or key material, a history that it cannot merge, or a damaged
+    /// audit trail
     #[arg(long)]
     refuse_losses: bool,
     /// Restore a copy for tests, which serves only on loopback, has credentials of its own, and
@@ -83,18 +87,23 @@ pub struct LaterBackup {
     pub undo: Vec<String>,
     /// The newest state without some lost parts, and a description of what is lost.
     pub with_gaps: Option<(PathBuf, String)>,
-    /// The name of the last snapshot of each earlier history, and where its parts end.
-    pub history_ends: Vec<(String, keyward_state::JournalPosition)>,
 }
 
 /// What a backup store has of the Region.
+#[derive(Default)]
 pub struct StoreContents {
     /// The store's path or URL.
     pub url: String,
-    /// The name of the newest snapshot, and the time of the last part that follows it, or else its own.
-    pub newest_snapshot: Option<(String, i64)>,
+    /// When the newest snapshot was taken.
+    pub newest_ms: Option<i64>,
+    /// The ends of its histories, the newest first, except one that the restore has already.
+    pub ends: Vec<StoredEnd>,
     /// Directories with the audit records since the snapshot, one for each trail.
     pub trails: Vec<PathBuf>,
+    /// Why snapshots could not be read whose history is unknown.
+    pub unread_snapshots: Vec<String>,
+    /// Why files of the trails could not be read, and whether each is from after the snapshot.
+    pub unread_records: Vec<(String, bool)>,
 }
 
 impl RestoreArgs {
@@ -118,15 +127,12 @@ pub async fn restore(
         return Err(Failure::new(format!("changes are lost: {why}"))
             .next("use an intact copy of the store, or restore without --refuse-losses"));
     }
-    if let (true, Some(name)) = (args.refuse_losses, plan.unmerged_histories(args).next()) {
-        return Err(Failure::new(format!("{name} ends an earlier history that was never merged"))
-            .next("fetch it with `keyward backup fetch --name`, and pass the file as --merge"));
+    if let (true, Some(end)) = (args.refuse_losses, plan.ends.unmerged.first()) {
+        return Err(Failure::new(format!("nothing was restored, because {end}"))
+            .next("remove that cause, or restore without --refuse-losses"));
     }
-    if args.refuse_losses && (plan.loses_keys() || plan.newer_snapshot.is_some()) {
-        return Err(match plan.newer_snapshot {
-            Some(name) => RestoreError::NewerSnapshot(name).into(),
-            None => RestoreError::LosesKeys.into(),
-        });
+    if args.refuse_losses && plan.loses_keys() {
+        return Err(RestoreError::LosesKeys.into());
     }
     if args.refuse_losses && !plan.audit.damaged.is_empty() {
         let why = plan.audit.damaged.into_values().collect::<Vec<_>>().join("; ");

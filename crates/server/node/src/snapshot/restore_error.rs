@@ -59,8 +59,6 @@ pub enum RestoreError {
     SealedSource { path: String, why: String },
     #[error("the snapshot is from a rehearsal, whose changes were only tests")]
     OfRehearsal,
-    #[error("nothing was restored, because the store has a newer snapshot: {0}")]
-    NewerSnapshot(String),
     #[error("nothing was restored, because keys or key material would be lost")]
     LosesKeys,
     #[error(
@@ -116,10 +114,6 @@ impl RestoreError {
                 "also pass the root of another node: --roots-of FILE"
             }
             Self::OfRehearsal => "restore a snapshot of the real Region",
-            Self::NewerSnapshot(_) => {
-                "get it with `keyward backup fetch`, and restore that one. To restore the older one, \
-                 omit --refuse-losses"
-            }
             Self::LosesKeys => {
                 "the plan, which --dry-run shows, lists them and says what would save them. To restore \
                  without them, omit --refuse-losses"

@@ -14,7 +14,7 @@ use crate::store::Table;
 use crate::tx::Tx;
 
 /// The length of [`Journal::restored`].
-const RESTORED_MAX: usize = 32;
+const RESTORED_MAX: usize = 256;
 
 fn waiting_row(row: &WaitingMaterial) -> Vec<u8> {
     codec::row_key(&(row.key, row.material))

@@ -22,7 +22,7 @@ use crate::store::{StoreSnapshot, Table};
 pub(super) const ENTRIES_KEPT: u64 = 16_384;
 
 /// A place in the journal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct JournalPosition {
     /// The number of changes so far.
     #[serde(with = "codec::Requires::<11>")]
@@ -90,7 +90,8 @@ pub struct Journal {
     pub awaited: u64,
     /// The numbers of keys and of tombstones, so that nobody has to count rows.
     pub(crate) counts: (u64, u64),
-    /// The last states that restores have taken or merged whole. The Region has their keys and revocations.
+    /// The states of earlier histories whose keys and revocations the Region has: those that restores
+    /// have taken or merged whole, and those that it is known to have passed.
     pub restored: Vec<JournalPosition>,
 }
 

@@ -69,6 +69,8 @@ pub struct RestorePlan {
     pub later: Vec<State>,
     /// The position of the one among them that lacks some of its changes.
     pub incomplete: Option<JournalPosition>,
+    /// Further positions that the nodes among them have passed.
+    pub passed: Vec<JournalPosition>,
     /// The tokens of their materials that the backup lacks. Each is known to open.
     pub tokens: BTreeMap<(KeyId, KeyMaterialId), SealedToken>,
     /// Their custom key stores that the backup lacks. Each credential is known to open.
@@ -183,8 +185,9 @@ impl Tx<'_> {
             self.put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
         }
         let is_whole = ended.merged.lost_keys.is_empty() && ended.merged.lost_materials.is_empty();
-        let journals = plan.later.iter().filter(|_| is_whole).chain([&backup]).map(State::journal);
-        let positions = journals.flat_map(|it| it.restored.iter().copied().chain([it.head()]));
+        // What a source has merged does not count: it took no revocation of a row that it lacked.
+        let merged = plan.later.iter().map(|it| it.journal().head()).chain(plan.passed.clone());
+        let positions = merged.filter(|_| is_whole).chain([backup.journal().head()]);
         self.note_restored(positions.filter(|position| Some(*position) != plan.incomplete));
         self.record_change(&unchanged, plan.history, None);
         Ok(ended)

@@ -8,7 +8,10 @@ use keyward_model::{CustomKeyStoreId, KeyId, KeyMaterialId, Timestamp};
 use keyward_sealed::SealedToken;
 
 use super::RestorePlan;
+use super::timeline::continues;
 use crate::apply::apply;
+use crate::backups::journal::{JournalEntry, JournalPosition};
+use crate::codec;
 use crate::command::envelope::Envelope;
 use crate::keys::rows::Tombstone;
 use crate::mem_store::MemStore;
@@ -20,6 +23,8 @@ use crate::store::{Batch, Change, Store, StoreSnapshot, Table};
 pub struct SourceRows {
     rows: Batch,
     tokens: BTreeMap<KeyMaterialId, SealedToken>,
+    /// The positions in its journal. A snapshot has only its last one.
+    passed: BTreeSet<JournalPosition>,
 }
 
 /// A snapshot, or the stores of a stopped node, from any history of the Region.
@@ -29,6 +34,8 @@ pub struct RestoreSource {
     /// acknowledged, or never committed.
     pub(super) with_log: Option<State>,
     tokens: BTreeMap<KeyMaterialId, SealedToken>,
+    /// The positions in its journal. A snapshot has only its last one.
+    passed: BTreeSet<JournalPosition>,
 }
 
 /// A sealed secret of a source. A restore takes it only if it opens.
@@ -47,6 +54,13 @@ impl SourceRows {
             (Table::Tokens, Ok(id)) => {
                 self.tokens.insert(KeyMaterialId::new(id), SealedToken::from_bytes(value.to_vec()));
             }
+            (Table::Journal, _) => {
+                let entry = codec::decode::<JournalEntry>(value).ok();
+                if let Some((number, entry)) = key.try_into().ok().zip(entry) {
+                    let number = u64::from_be_bytes(number);
+                    self.passed.insert(JournalPosition { number, mark: entry.mark });
+                }
+            }
             _ if !table.is_in_memory() => {}
             _ => self.rows.put(table, key, value.to_vec()),
         }
@@ -61,10 +75,12 @@ impl SourceRows {
         store.write(std::mem::take(&mut self.rows), false)?;
         let applied = State::load(&store)?;
         let mut state = applied.clone();
+        self.passed.insert(state.journal().head());
         for envelope in unapplied {
             let mut batch = Batch::default();
             // A rejected command has changed nothing, as on the node.
             drop(apply(&mut state, &mut batch, envelope));
+            self.passed.insert(state.journal().head());
             for change in batch.changes {
                 if let Change::Put(Table::Tokens, key, value) = change {
                     self.add(Table::Tokens, &key, &value);
@@ -72,7 +88,7 @@ impl SourceRows {
             }
         }
         let with_log = (!unapplied.is_empty()).then_some(state);
-        Ok(RestoreSource { applied, with_log, tokens: self.tokens })
+        Ok(RestoreSource { applied, with_log, tokens: self.tokens, passed: self.passed })
     }
 }
 
@@ -83,9 +99,9 @@ impl RestoreSource {
     /// A row cannot be read or decoded.
     pub fn read(store: &dyn StoreSnapshot, unapplied: &[Envelope]) -> io::Result<Self> {
         let mut rows = SourceRows::default();
-        for table in
-            Table::STATE.into_iter().filter(|table| table.is_in_memory() || *table == Table::Tokens)
-        {
+        let is_needed =
+            |it: &Table| it.is_in_memory() || matches!(it, Table::Tokens | Table::Journal);
+        for table in Table::STATE.into_iter().filter(is_needed) {
             store.scan(table, &mut |key, value| {
                 rows.add(table, key, value);
                 Ok(())
@@ -103,6 +119,12 @@ impl RestoreSource {
     /// Returns the states before and after the log.
     pub fn states(&self) -> impl Iterator<Item = &State> {
         std::iter::once(&self.applied).chain(&self.with_log)
+    }
+
+    /// Returns the positions that the source is known to have passed, including its last one.
+    #[must_use]
+    pub fn passed(&self) -> &BTreeSet<JournalPosition> {
+        &self.passed
     }
 
     /// Returns the deletions that `backup` lacks. One that only the log has gets the number zero.
@@ -195,6 +217,24 @@ pub(super) fn last_deletion<'a>(
 }
 
 impl State {
+    /// Returns whether this state has the keys and revocations of the state at that position.
+    #[must_use]
+    pub fn includes(&self, position: JournalPosition) -> bool {
+        self.journal().head() == position || self.journal().restored.contains(&position)
+    }
+
+    /// Returns whether this state has followed from `other`, or has merged it.
+    #[must_use]
+    pub fn succeeds(&self, other: &Self) -> bool {
+        continues(self, other) || self.journal().restored.contains(&other.journal().head())
+    }
+
+    /// Returns the keys that this state has deleted, and that `other` still has.
+    pub fn deleted_of<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = KeyId> + 'a {
+        let deleted = self.keys.tombstones().keys().filter(|key| self.key(key).is_none());
+        deleted.filter(|key| other.key(key).is_some()).copied()
+    }
+
     /// Returns the generation of a multi-Region key that this Region has.
     pub(super) fn generation_of(&self, key: &KeyId) -> Option<u64> {
         Some(self.multi_region(key)?.replication.as_ref()?.generation)

@@ -23,7 +23,7 @@ pub(super) struct KeyVersion<'a> {
 }
 
 /// Returns whether `later` has all changes of `earlier`.
-fn continues(later: &State, earlier: &State) -> bool {
+pub(super) fn continues(later: &State, earlier: &State) -> bool {
     let parent = later.history_start.as_ref().and_then(|start| start.parent);
     let mut ends = parent.into_iter().chain([(later.history_id(), later.time)]);
     let (history, index, run) = (earlier.history_id(), earlier.feed_head(), earlier.feed_run());

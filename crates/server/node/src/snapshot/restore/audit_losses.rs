@@ -85,15 +85,19 @@ pub fn trails(
     sources: &Sources,
     stored: &[PathBuf],
 ) -> Vec<Trail> {
-    let ends = sources.states().zip(&sources.origins).map(|(state, origin)| match origin {
+    let ends = sources.with_origins().map(|(state, origin)| match origin {
         Origin::Snapshot { taken_ms } => (state, *taken_ms),
-        Origin::Incomplete { .. } => (state, backup_ms),
+        Origin::Incomplete => (state, backup_ms),
         Origin::Directory(_) => (state, state.date().0 - state.clock_offset_ms),
     });
     let ends: Vec<(&State, i64)> = ends.collect();
     // A state says nothing about the nodes of another history.
     let known_until = |node: Option<NodeId>| {
-        let has_node = |state: &State| node.is_some_and(|it| state.roots_of(it).next().is_some());
+        let has_left =
+            |state: &State, node| state.was_removed(node) && !state.lost.contains_key(&node);
+        let has_node = |state: &State| {
+            node.is_some_and(|it| state.roots_of(it).next().is_some() || has_left(state, it))
+        };
         ends.iter().filter(|(state, _)| has_node(state)).map(|end| end.1).fold(backup_ms, i64::max)
     };
     let node_in = |directory: &PathBuf| node_of(&RealFiles, directory).ok().flatten();
@@ -104,7 +108,7 @@ pub fn trails(
         let heads = heads.map(|it| ChainHead { sequence: it.sequence, hash: ChainHash(it.hash) });
         Trail { known_until_ms: known_until(node) + margin_ms, directory, heads: heads.collect() }
     };
-    let own = sources.states().zip(&sources.origins).filter_map(|(state, origin)| {
+    let own = sources.with_origins().filter_map(|(state, origin)| {
         let Origin::Directory(data) = origin else { return None };
         let directory = data.join("audit");
         // A node records its last change after it has stored it.

@@ -1,6 +1,7 @@
 //! Reads and checks all inputs of a restore, and works out its result. Nothing here writes.
 
 use std::collections::BTreeSet;
+use std::slice;
 use std::sync::Arc;
 
 use clap::ValueEnum;
@@ -13,8 +14,9 @@ use keyward_state::{
 use keyward_terminal::{ConnectArgs, Failure};
 
 use super::audit_losses::{self, AuditLosses};
+use super::ends::Ends;
 use super::first_node::FirstNode;
-use super::sources::{self, Origin, Sources};
+use super::sources::{self, Origin, Source, Sources};
 use super::{RestoreArgs, StoreContents, target};
 use crate::config::{Config, TimerProfile};
 use crate::roots::RootSpec;
@@ -38,8 +40,11 @@ pub struct Plan {
     pub result: State,
     pub ended: EndedAccess,
     pub audit: AuditLosses,
-    /// A snapshot in the store that is newer than all that the command was given.
-    pub newer_snapshot: Option<String>,
+    pub ends: Ends,
+    /// The time of the last change in the backup and in the whole snapshots that are merged.
+    pub last_change_ms: i64,
+    /// Whether the backup rule was on in the newest state.
+    pub had_backup_rule: bool,
     /// Whether the node's root exists already, but the snapshot does not list it.
     pub has_unlisted_root: bool,
 }
@@ -71,51 +76,66 @@ impl Plan {
         let has_unlisted_root =
             offline_hsm.own.iter().any(|root| !backup.state.roots.contains_key(root));
         let mut sources = Sources::read(&offline_hsm, args, facts.region_id).await?;
-        let mut in_doubt = BTreeSet::new();
-        for source in sources.contents.iter_mut().filter(|_| args.later.newest.is_some()) {
-            let changed = source.go_back_to(&backup.state, &args.later.undo);
+        let stored = store.map_or(&[][..], |store| &store.ends);
+        let ends =
+            Ends::merge(stored, (args, &offline_hsm), (&backup.state, &header), &mut sources);
+        let ends = ends.await?;
+        let newest = sources.states().chain([&backup.state]).max_by_key(|state| state.time);
+        let had_backup_rule = newest.is_some_and(|state| state.journal().is_required);
+        let mut in_doubt = &ends.contested - &BTreeSet::from_iter(args.resurrect.iter().copied());
+        for source in sources.all.iter_mut().filter(|_| args.later.newest.is_some()) {
+            let changed = source.content.go_back_to(&backup.state, &args.later.undo);
             in_doubt.extend(changed.map_err(|error| Failure::usage(error.message.to_string()))?);
         }
         check_resurrections(&args.resurrect, &backup.state, &sources)?;
         let first = FirstNode::prepare(args, &config, &offline_hsm, (&backup, &facts), &sources)?;
         target::check_outputs(args, &config, &first)?;
-        let members = &backup.position.members;
+        // The nodes may have moved since the backup.
+        let mut members = backup.position.members.clone();
+        let mut stored: Vec<_> = sources.all[args.tombstones.len()..].iter().collect();
+        stored.sort_by_key(|source| source.state().time);
+        members.extend(stored.into_iter().flat_map(|source| source.members.clone()));
         if !args.rehearsal {
-            let running = query_members(&first.tls(), members).await?;
+            let running = query_members(&first.tls(), &members).await?;
             if !running.is_empty() && !args.allow_running_region {
-                let nodes = describe(&running, members);
+                let nodes = describe(&running, &members);
                 return Err(RestoreError::StillRunning { region: header.region, nodes }.into());
             }
         }
 
-        let taken = sources.origins.iter().filter_map(|origin| match origin {
-            Origin::Snapshot { taken_ms } | Origin::Incomplete { taken_ms } => Some(*taken_ms),
-            Origin::Directory(_) => None,
+        let taken = sources.all.iter().filter_map(|source| match source.origin {
+            Origin::Snapshot { taken_ms } => Some(taken_ms),
+            Origin::Incomplete | Origin::Directory(_) => None,
         });
-        let newest_given = taken.fold(header.taken_ms, i64::max);
-        let newest_stored = store.and_then(|store| store.newest_snapshot.clone());
-        let newer_snapshot = newest_stored.filter(|it| it.1 > newest_given).map(|(name, _)| name);
-        let stored_trails = store.map(|store| store.trails.clone()).unwrap_or_default();
-        let (hsm, resurrect) = (Arc::clone(&offline_hsm.hsm), args.resurrect.clone());
+        let last_change_ms = taken.fold(header.taken_ms, i64::max);
+        let stored_trails = store.map_or(&[][..], |store| &store.trails);
+        let trails =
+            audit_losses::trails((&backup.state, header.taken_ms), &sources, stored_trails);
+        let unread = store.iter().flat_map(|store| &store.unread_records).find(|it| it.1);
+        let unread = store.zip(unread).map(|(store, (why, _))| (store.url.clone(), why.clone()));
+        let incomplete = (sources.with_origins())
+            .find(|(_, origin)| matches!(origin, Origin::Incomplete))
+            .map(|(state, _)| state.journal().head());
+        let hsm = Arc::clone(&offline_hsm.hsm);
+        let resurrect: Vec<_> = args.resurrect.iter().chain(&ends.contested).copied().collect();
         let work_out = move || -> Result<Self, Failure> {
             let state = &backup.state;
             let opens = |secret: keyward_state::SourceSecret<'_>| sources::opens(&hsm, secret);
             let mut changes =
-                RestorePlan::from_sources(state, &sources.contents, &resurrect, &opens);
+                RestorePlan::from_sources(state, &sources.into_contents(), &resurrect, &opens);
             RealEnv.entropy().fill(&mut changes.history);
             changes.began = Timestamp(RealEnv.wall_now_ms() + state.clock_offset_ms);
-            changes.incomplete = (sources.states().zip(&sources.origins))
-                .find(|(_, origin)| matches!(origin, Origin::Incomplete { .. }))
-                .map(|(state, _)| state.journal().head());
+            changes.incomplete = incomplete;
+            changes.passed.clone_from(&ends.passed);
             changes.node = first.node;
-            changes.lost = backup.position.members.clone();
+            changes.lost = members;
             changes.rehearsal = first.rehearsal.clone();
             changes.operator = (first.operator.as_ref())
                 .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
             let (mut result, mut ended) =
                 preview_restore(state, &changes).map_err(Failure::from_error)?;
-            let trails = audit_losses::trails((state, header.taken_ms), &sources, &stored_trails);
-            let audit = AuditLosses::find(&trails, &result);
+            let mut audit = AuditLosses::find(&trails, &result);
+            audit.damaged.extend(unread.map(|(url, why)| (url.into(), why)));
             changes.disabled = &audit.keys_to_disable(&result) | &in_doubt;
             if !changes.disabled.is_empty() {
                 (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
@@ -129,21 +149,13 @@ impl Plan {
                 result,
                 ended,
                 audit,
-                newer_snapshot,
+                ends,
+                last_change_ms,
+                had_backup_rule,
                 has_unlisted_root,
             })
         };
         Ok((RealEnv.blocking(work_out).await?, offline_hsm))
-    }
-
-    /// Returns the last snapshot of each earlier history whose changes the result may lack.
-    pub fn unmerged_histories<'a>(
-        &'a self,
-        args: &'a RestoreArgs,
-    ) -> impl Iterator<Item = &'a str> {
-        let ends = args.later.history_ends.iter();
-        ends.filter(|(_, end)| !self.result.journal().restored.contains(end))
-            .map(|(name, _)| &**name)
     }
 
     /// Returns whether keys or key material are known to be lost.
@@ -231,7 +243,8 @@ fn check_resurrections(
     sources: &Sources,
 ) -> Result<(), RestoreError> {
     for key in keys {
-        if !is_deleted_later(backup, &sources.contents, key) {
+        let has_deleted = |it: &Source| is_deleted_later(backup, slice::from_ref(&it.content), key);
+        if !sources.all.iter().any(has_deleted) {
             return Err(RestoreError::NotDeleted(*key));
         }
         if key.is_multi_region() {

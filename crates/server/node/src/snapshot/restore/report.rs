@@ -10,6 +10,7 @@ use keyward_terminal::output::{Format, errln, outln, print_fields};
 use serde_json::{Value, json};
 
 use super::plan::Plan;
+use super::verdict::Verdict;
 use super::warnings::warnings;
 use super::{RestoreArgs, StoreContents};
 use crate::snapshot::inspect::format_time;
@@ -27,15 +28,32 @@ fn strings<T: ToString>(items: impl IntoIterator<Item = T>) -> Value {
     json!(items.into_iter().map(|item| item.to_string()).collect::<Vec<_>>())
 }
 
+/// Drops the fields that say nothing, which would bury the others in a table.
+fn without_empty(mut fields: Fields) -> Fields {
+    fields.retain(|(name, value)| match value {
+        Value::Null => false,
+        Value::Array(all) => !all.is_empty(),
+        Value::Number(_) => *value != 0 || *name == "Keys",
+        Value::Bool(is_so) => *is_so || *name == "BackupRule",
+        _ => true,
+    });
+    fields
+}
+
 impl Report<'_> {
+    fn verdict(&self) -> Verdict {
+        Verdict::of(self.args, self.store, self.plan)
+    }
+
     /// Prints the plan. In JSON, a restore that goes on prints it with its result instead.
     pub fn print_plan(&self) {
         match self.format {
             Format::Json if self.args.dry_run => self.print_json(Vec::new()),
             Format::Json => {}
             Format::Table => {
-                print_fields(self.format, &self.plan_fields());
-                for warning in warnings(self.args, self.plan) {
+                outln!("{}\n", self.verdict());
+                print_fields(self.format, &without_empty(self.plan_fields()));
+                for warning in warnings(self.args, self.store, self.plan) {
                     errln!("\nwarning: {warning}");
                 }
                 self.print_notes();
@@ -65,18 +83,20 @@ impl Report<'_> {
             return self.print_json(fields);
         }
         outln!("");
-        print_fields(self.format, &fields);
+        print_fields(self.format, &without_empty(fields));
         self.print_next_steps();
     }
 
     fn print_json(&self, result: Fields) {
-        let warnings = json!(warnings(self.args, self.plan));
+        let warnings = json!(warnings(self.args, self.store, self.plan));
+        let verdict = vec![("Verdict", json!(self.verdict().name()))];
         let rest = vec![("DryRun", json!(self.args.dry_run)), ("Warnings", warnings)];
-        print_fields(Format::Json, &[self.plan_fields(), result, rest].concat());
+        print_fields(Format::Json, &[verdict, self.plan_fields(), result, rest].concat());
     }
 
     fn plan_fields(&self) -> Fields {
-        let Plan { header, backup, result, ended, newer_snapshot, .. } = self.plan;
+        let Plan { header, backup, result, ended, ends, .. } = self.plan;
+        let newer_snapshot = ends.unmerged.iter().find(|end| end.is_newest).map(|end| &end.name);
         let verified = backup.token_count + ended.merged.materials.len() as u64;
         let recovery_key = result.recovery_key.as_ref().map(|key| fingerprint(&key.public_key));
         let lost_nodes = result.lost.iter().map(|(node, at)| format!("node {node} ({at})"));
@@ -88,7 +108,8 @@ impl Report<'_> {
             ("Reached", json!(format_time(header.taken_ms))),
             ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
             ("NewerSnapshot", json!(newer_snapshot)),
-            ("HistoriesNotMerged", json!(Vec::from_iter(self.plan.unmerged_histories(self.args)))),
+            ("HistoriesMerged", json!(ends.merged)),
+            ("HistoriesNotMerged", strings(ends.unmerged.iter().map(|end| &end.name))),
             ("StoreChecked", json!(self.store_check())),
             ("AuditChecked", json!(self.audit_check())),
             ("Keys", json!(result.key_count())),
@@ -102,9 +123,12 @@ impl Report<'_> {
 
     fn store_check(&self) -> String {
         let Some(store) = self.store else { return "not checked: pass --store".to_owned() };
-        match &store.newest_snapshot {
-            Some((_, taken_ms)) => {
-                format!("the newest snapshot in {} is from {}", store.url, format_time(*taken_ms))
+        match store.newest_ms {
+            Some(_) if !store.unread_snapshots.is_empty() => {
+                "incomplete: some snapshots cannot be read; see the warnings".to_owned()
+            }
+            Some(taken_ms) => {
+                format!("the newest snapshot in {} is from {}", store.url, format_time(taken_ms))
             }
             None => format!("not checked: {} has no snapshot of this Region", store.url),
         }
@@ -115,6 +139,9 @@ impl Report<'_> {
         match audit.newest_ms.map(format_time) {
             _ if !audit.damaged.is_empty() => {
                 "incomplete: a trail is damaged or was changed; see the warnings".to_owned()
+            }
+            _ if self.store.is_some_and(|store| !store.unread_records.is_empty()) => {
+                "incomplete: older records cannot be read; see the warnings".to_owned()
             }
             Some(newest) if audit.trails == 1 => format!("1 trail, which ends at {newest}"),
             Some(newest) => format!("{} trails, of which the last ends at {newest}", audit.trails),
@@ -187,10 +214,10 @@ impl Report<'_> {
     }
 
     fn print_notes(&self) {
-        if self.plan.changes.later.is_empty() && !self.args.rehearsal {
+        if self.plan.changes.later.is_empty() && self.store.is_none() && !self.args.rehearsal {
             outln!(
-                "\nWithout --merge, keys that were created after the backup are missing, and keys \
-                 that were deleted after it are back."
+                "\nWithout --store or --merge, keys that were created after the backup are missing, \
+                 and keys that were deleted after it are back."
             );
         }
         if !self.plan.changes.deleted.is_empty() {
@@ -213,7 +240,8 @@ impl Report<'_> {
                 "\nMulti-Region keys cannot be used until this Region has caught up with one of \
                  these Regions: {}. To check, use `keyward region status`. If this node's address \
                  is new, create a new peer bundle here (`keyward region peer-bundle`), and add it \
-                 in each of those Regions (`keyward region add`).",
+                 in each of those Regions (`keyward region add`). If they are lost or were restored \
+                 too, run `keyward region admit`.",
                 peers.join(", ")
             );
         }

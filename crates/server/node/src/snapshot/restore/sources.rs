@@ -1,13 +1,18 @@
-//! Reads the sources that `--merge` names: data directories of lost nodes, and other snapshots.
+//! Reads the sources of a restore: data directories of lost nodes, and other snapshots.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{Hsm, Sealed};
-use keyward_raft::read_stopped_stores;
+use keyward_model::NodeId;
+use keyward_raft::{POSITION_ROW, read_stopped_stores, state_position};
 use keyward_snapshot::{Reader, RowControl, SnapshotError};
-use keyward_state::{RegionSummary, RestoreSource, SourceRows, SourceSecret, State};
+use keyward_state::{
+    Batch, JournalPosition, MemStore, RegionSummary, RestoreSource, SourceRows, SourceSecret,
+    State, Store, Table,
+};
 
 use super::RestoreArgs;
 use crate::snapshot::content::{Open, open_with};
@@ -23,16 +28,21 @@ pub enum Origin {
         taken_ms: i64,
     },
     /// A backup that lacks parts, and so does not have all changes up to its time.
-    Incomplete {
-        taken_ms: i64,
-    },
+    Incomplete,
+}
+
+/// A state of the Region besides the backup.
+pub struct Source {
+    pub content: RestoreSource,
+    pub origin: Origin,
+    /// The members at the time of a snapshot, with their addresses.
+    pub members: BTreeMap<NodeId, String>,
 }
 
 /// The sources, in the order of the command line, and then those from a store.
 #[derive(Default)]
 pub struct Sources {
-    pub contents: Vec<RestoreSource>,
-    pub origins: Vec<Origin>,
+    pub all: Vec<Source>,
 }
 
 fn unusable(path: &Path, why: impl Into<String>) -> RestoreError {
@@ -45,42 +55,69 @@ pub fn data_directory(source: &Path) -> PathBuf {
     if inner.join("state").is_dir() { inner } else { source.to_owned() }
 }
 
+impl Source {
+    /// Reads a data directory or a snapshot of the Region `region_id`, and opens as many of its domain
+    /// keys as possible.
+    pub async fn read(
+        offline_hsm: &OfflineHsm,
+        (path, has_gaps): (&Path, bool),
+        region_id: [u8; 16],
+    ) -> Result<Self, RestoreError> {
+        let source = if path.is_dir() {
+            let directory = data_directory(path);
+            RealEnv.blocking(move || read_directory(directory, region_id)).await?
+        } else {
+            read_snapshot(offline_hsm, (path, has_gaps), region_id).await?
+        };
+        if source.state().is_rehearsal() {
+            return Err(unusable(path, "it is from a rehearsal, whose changes were only tests"));
+        }
+        for key in source.content.states().flat_map(|state| state.domain_keys.values()) {
+            // The plan lists what stays sealed. Another source may still open this key.
+            drop(offline_hsm.hsm.open_domain_key(&key.sealed).await);
+        }
+        Ok(source)
+    }
+
+    /// Returns its last state.
+    pub fn state(&self) -> &State {
+        self.content.state()
+    }
+}
+
 impl Sources {
-    /// Reads the sources, and opens as many of their domain keys as possible. All must belong to the
-    /// Region `region_id`.
+    /// Reads the sources that the command has chosen.
     pub async fn read(
         offline_hsm: &OfflineHsm,
         args: &RestoreArgs,
         region_id: [u8; 16],
     ) -> Result<Self, RestoreError> {
-        let mut sources = Self::default();
+        let mut all = Vec::new();
         let with_gaps = args.later.with_gaps.as_ref().map(|(path, _)| path);
         for path in args.tombstones.iter().chain(&args.later.newest).chain(with_gaps) {
-            let (content, origin) = if path.is_dir() {
-                let directory = data_directory(path);
-                RealEnv.blocking(move || read_directory(directory, region_id)).await?
-            } else {
-                read_snapshot(offline_hsm, (path, Some(path) == with_gaps), region_id).await?
-            };
-            if content.state().is_rehearsal() {
-                return Err(unusable(
-                    path,
-                    "it is from a rehearsal, whose changes were only tests",
-                ));
-            }
-            for key in content.states().flat_map(|state| state.domain_keys.values()) {
-                // The plan lists what stays sealed. Another source may still open this key.
-                drop(offline_hsm.hsm.open_domain_key(&key.sealed).await);
-            }
-            sources.contents.push(content);
-            sources.origins.push(origin);
+            all.push(Source::read(offline_hsm, (path, Some(path) == with_gaps), region_id).await?);
         }
-        Ok(sources)
+        Ok(Self { all })
     }
 
     /// Returns the last state of each source.
     pub fn states(&self) -> impl Iterator<Item = &State> {
-        self.contents.iter().map(RestoreSource::state)
+        self.all.iter().map(Source::state)
+    }
+
+    /// Returns the same, each with its origin.
+    pub fn with_origins(&self) -> impl Iterator<Item = (&State, &Origin)> {
+        self.all.iter().map(|source| (source.state(), &source.origin))
+    }
+
+    /// Returns whether a source has all changes up to a position.
+    pub fn have_passed(&self, position: &JournalPosition) -> bool {
+        let mut whole = self.all.iter().filter(|it| !matches!(it.origin, Origin::Incomplete));
+        whole.any(|source| source.content.passed().contains(position))
+    }
+
+    pub fn into_contents(self) -> Vec<RestoreSource> {
+        self.all.into_iter().map(|source| source.content).collect()
     }
 }
 
@@ -94,10 +131,7 @@ pub fn opens(hsm: &Hsm, secret: SourceSecret<'_>) -> bool {
     }
 }
 
-fn read_directory(
-    directory: PathBuf,
-    region_id: [u8; 16],
-) -> Result<(RestoreSource, Origin), RestoreError> {
+fn read_directory(directory: PathBuf, region_id: [u8; 16]) -> Result<Source, RestoreError> {
     let mut source = None;
     let read = read_stopped_stores::<RealEnv>(&directory, &mut |rows, unapplied| {
         if RegionSummary::read(rows)?.map(|summary| summary.region.region_id) != Some(region_id) {
@@ -107,7 +141,9 @@ fn read_directory(
         Ok(())
     });
     match read.and_then(|()| source.ok_or_else(|| io::Error::other("it has no state"))) {
-        Ok(source) => Ok((source, Origin::Directory(directory))),
+        Ok(content) => {
+            Ok(Source { content, origin: Origin::Directory(directory), members: BTreeMap::new() })
+        }
         Err(error) => {
             let expected = "the data directory of a lost node that is stopped, or a later snapshot";
             Err(unusable(&directory, format!("{error} (expected: {expected})")))
@@ -119,7 +155,7 @@ async fn read_snapshot(
     offline_hsm: &OfflineHsm,
     (path, has_gaps): (&Path, bool),
     region_id: [u8; 16],
-) -> Result<(RestoreSource, Origin), RestoreError> {
+) -> Result<Source, RestoreError> {
     let open: Open = if has_gaps { Reader::open_with_gaps } else { Reader::open };
     let mut reader = open_with(path, "reading a source", open)?;
     if reader.header().region_id()? != region_id {
@@ -134,15 +170,26 @@ async fn read_snapshot(
         RestoreError::SealedSource { path: path_string(path), why: error.to_string() }
     })?;
     let taken_ms = reader.header().taken_ms;
-    let origin =
-        if has_gaps { Origin::Incomplete { taken_ms } } else { Origin::Snapshot { taken_ms } };
+    let origin = if has_gaps { Origin::Incomplete } else { Origin::Snapshot { taken_ms } };
     let read = move || -> Result<_, RestoreError> {
-        let mut rows = SourceRows::default();
+        let (mut rows, mut position) = (SourceRows::default(), Batch::default());
         reader.rows::<SnapshotError>(opener, &mut |table, key, value| {
+            if (table, key) == (Table::Meta, POSITION_ROW) {
+                position.put(table, key, value.to_vec());
+            }
             rows.add(table, key, value);
             Ok(RowControl::Continue)
         })?;
-        Ok(rows.finish(&[]).map_err(SnapshotError::Io)?)
+        let finish = || -> io::Result<_> {
+            let store = MemStore::default();
+            store.write(position, false)?;
+            Ok(Source {
+                content: rows.finish(&[])?,
+                origin,
+                members: state_position(&store)?.members,
+            })
+        };
+        Ok(finish().map_err(SnapshotError::Io)?)
     };
-    Ok((RealEnv.blocking(read).await.map_err(about_path)?, origin))
+    RealEnv.blocking(read).await.map_err(about_path)
 }

@@ -5,14 +5,14 @@ use std::collections::BTreeSet;
 use keyward_hsm::RootKind;
 use keyward_state::{LossCause, State, TOMBSTONE_KEPT_DAYS};
 
-use super::RestoreArgs;
 use super::plan::Plan;
+use super::{RestoreArgs, StoreContents};
 use crate::recovery_key::HOW_TO_SET;
 use crate::roots::RootSpec;
 use crate::snapshot::inspect::format_time;
 
 /// Returns the warnings. The losses of keys come last, where a terminal shows them.
-pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
+pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) -> Vec<String> {
     let mut warnings = if args.rehearsal { Vec::new() } else { follow_ups(args, plan) };
     warnings.extend(other_root(plan).filter(|_| !args.rehearsal));
     for (trail, why) in &plan.audit.damaged {
@@ -25,18 +25,20 @@ pub fn warnings(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
              merged. The lists have the lost ones only as far as later parts or audit records show them."
         ));
     }
-    if let Some(name) = &plan.newer_snapshot {
-        warnings.push(format!(
-            "The store has a newer snapshot, or later changes of it: {name}. Use `keyward backup \
-             restore` instead."
-        ));
+    if let Some(store) = store {
+        let old = store.unread_records.iter().filter(|(_, is_recent)| !is_recent);
+        for (what, causes) in [
+            ("snapshots of unknown histories", Vec::from_iter(&store.unread_snapshots)),
+            ("audit files from before the backup", old.map(|(why, _)| why).collect()),
+        ] {
+            if let Some(first) = causes.first() {
+                warnings
+                    .push(format!("{} {what} were not read. The first: {first}.", causes.len()));
+            }
+        }
     }
-    warnings.extend(plan.unmerged_histories(args).map(|name| {
-        format!(
-            "KEYS AND REVOCATIONS MAY BE LOST: {name} ends an earlier history that was never merged. \
-             Fetch it with `keyward backup fetch --name`, and pass the file as --merge."
-        )
-    }));
+    let unmerged = plan.ends.unmerged.iter();
+    warnings.extend(unmerged.map(|end| format!("KEYS AND REVOCATIONS MAY BE LOST: {end}.")));
     let merged = &plan.ended.merged;
     let causes: BTreeSet<_> =
         merged.lost_keys.values().chain(merged.lost_materials.values()).collect();
@@ -152,7 +154,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         (
             !ended.merged.closed_keys.is_empty(),
             "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \
-             state, policy or tags, because their newest material, state or policy is lost, or because \
+             state, policy, tags or deletion, because their newest material, state or policy is lost, or because \
              --at has taken back a change. Check each one \
              before you enable it, and rotate those that are also in KeyMaterialsLost.",
         ),

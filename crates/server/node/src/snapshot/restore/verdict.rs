@@ -1,0 +1,65 @@
+//! The verdict of a restore, which is the first line of its output.
+
+use std::fmt;
+
+use super::plan::Plan;
+use super::{RestoreArgs, StoreContents};
+use crate::snapshot::inspect::format_time;
+
+/// How much of the Region comes back. The times are those of the last change that the restore has.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Verdict {
+    /// The backup rule was on, so the store has every key that was ever used.
+    Complete(i64),
+    /// Nothing shows a loss, but there may have been later keys.
+    CompleteUntil(i64),
+    /// Keys, material or revocations are known to be missing, or a history is.
+    WithLosses,
+}
+
+impl Verdict {
+    pub fn of(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) -> Self {
+        if plan.loses_keys()
+            || args.later.with_gaps.is_some()
+            || !plan.ends.unmerged.is_empty()
+            || !plan.audit.restrictions.is_empty()
+        {
+            return Self::WithLosses;
+        }
+        let is_store_read =
+            store.is_some_and(|it| it.newest_ms.is_some() && it.unread_snapshots.is_empty());
+        match plan.had_backup_rule && is_store_read && plan.audit.damaged.is_empty() {
+            true => Self::Complete(plan.last_change_ms),
+            false => Self::CompleteUntil(plan.last_change_ms),
+        }
+    }
+
+    /// Returns the value in JSON.
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Complete(_) => "complete",
+            Self::CompleteUntil(_) => "complete-until",
+            Self::WithLosses => "with-losses",
+        }
+    }
+}
+
+impl fmt::Display for Verdict {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match *self {
+            Self::Complete(ms) => write!(
+                f,
+                "Complete: the backup rule was on, and the last change in the store is from {}.",
+                format_time(ms)
+            ),
+            Self::CompleteUntil(ms) => write!(
+                f,
+                "Complete up to {}: later keys and revocations, if there were any, may be missing.",
+                format_time(ms)
+            ),
+            Self::WithLosses => {
+                f.write_str("With losses: see the fields that end in Lost, and the warnings.")
+            }
+        }
+    }
+}
