@@ -243,7 +243,7 @@ pub fn create(
         write_new(path, &part.text(&name)?, 0o600, &mut rollback)?;
     }
     let secrets: Vec<PathBuf> = parts.into_iter().map(|(path, _)| path).collect();
-    if read_private(&secrets)?.public != public {
+    if !matches!(&read_private(&secrets)?[..], [read] if read.public == public) {
         return Err(Failure::new(format!("{} reads back differently", file.display()))
             .next("choose a file on another disk"));
     }
@@ -264,23 +264,36 @@ pub fn read_public(file: &Path) -> Result<PublicPart, Failure> {
     Ok(PublicPart { key: part.value.to_vec(), pin: part.pin })
 }
 
-/// Reads a recovery key, or enough of its shares. It is pinned only if every file has the pin, so
-/// that the keeper of one share cannot choose the authority.
-pub fn read_private(files: &[PathBuf]) -> Result<PrivatePart, Failure> {
-    let sharing = sharing()?;
-    let (mut secret, mut shares, mut pins, mut first) = (None, Vec::new(), Vec::new(), None);
+/// Reads recovery keys, each from its file or from enough of its shares.
+pub fn read_private(files: &[PathBuf]) -> Result<Vec<PrivatePart>, Failure> {
+    let mut keys: Vec<([u8; 16], Vec<_>)> = Vec::new();
     for file in files {
         let part = Part::read(file)?;
-        let about = |failure: Failure| failure.about(file.display());
-        let id = part.id().map_err(about)?;
-        let (first_file, first_id) = *first.get_or_insert((file, id));
-        if id != first_id {
-            let (one, other) = (first_file.display(), file.display());
-            return Err(Failure::new(format!(
-                "{one} and {other} belong to different recovery keys"
-            ))
-            .next("`keyward snapshot inspect` shows the fingerprint of the right one"));
+        let id = part.id().map_err(|failure| failure.about(file.display()))?;
+        match keys.iter_mut().find(|(known, _)| *known == id) {
+            Some((_, parts)) => parts.push((file, part)),
+            None => keys.push((id, vec![(file, part)])),
         }
+    }
+    let combined = keys.iter().map(|(id, parts)| combine(id, parts)).collect::<Result<_, _>>();
+    combined.map_err(|failure| match &keys[..] {
+        [(_, one), (_, other), ..] => {
+            let (one, other) = (one[0].0.display(), other[0].0.display());
+            let why = failure.message();
+            Failure::new(format!("{one} and {other} belong to different recovery keys, and {why}"))
+                .next("`keyward snapshot inspect` shows the fingerprint of the right one")
+        }
+        _ => failure,
+    })
+}
+
+/// Returns the key of these files. It is pinned only if every file has the pin, so that the keeper of
+/// one share cannot choose the authority.
+fn combine(id: &[u8; 16], parts: &[(&PathBuf, Part)]) -> Result<PrivatePart, Failure> {
+    let sharing = sharing()?;
+    let (mut secret, mut shares, mut pins) = (None, Vec::new(), Vec::new());
+    for (file, part) in parts {
+        let about = |failure: Failure| failure.about(file.display());
         match part.kind {
             PartKind::Key => secret = Some(secret_of(&part.value)?),
             PartKind::Share => {
@@ -308,7 +321,7 @@ pub fn read_private(files: &[PathBuf]) -> Result<PrivatePart, Failure> {
         None => secret_of(Sharing::combine(&shares).as_ref().map_or(&[], |it| it.expose()))?,
     };
     let key = secret.public_key();
-    if first.is_none_or(|(_, id)| id != share_id(&key)) {
+    if *id != share_id(&key) {
         return Err(Failure::new(
             "the shares do not give their recovery key: one of them is wrong",
         )

@@ -21,31 +21,34 @@ use crate::recovery_key::{PrivatePart, read_private};
 #[derive(Args, Clone, Debug)]
 pub struct RecoveryKeyArgs {
     /// The Region's recovery key, instead of a root; `-` is standard input. For a key in shares,
-    /// give it once for each share. A key that pins no authority also needs --ca
+    /// give it once for each share. If the key was replaced between the states of a restore, give
+    /// both. A key that pins no authority also needs --ca
     #[arg(long = "recovery-key", value_name = "FILE")]
     recovery_key: Vec<PathBuf>,
 }
 
-/// A recovery key, with the authorities whose snapshots it accepts.
+/// One recovery key or several, with the authorities whose snapshots they accept.
 pub struct TrustedKey {
-    key: PrivatePart,
-    /// The authorities in `--ca`, DER. Empty if the key pins one, or without that option.
+    keys: Vec<PrivatePart>,
+    /// The authorities in `--ca`, DER. Empty if all keys pin one, or without that option.
     authorities: Vec<Vec<u8>>,
 }
 
 impl RecoveryKeyArgs {
-    /// Reads the key, if one is given.
+    /// Reads the keys, if any is given.
     pub fn read(&self, connect: &ConnectArgs) -> Result<Option<TrustedKey>, Failure> {
         if self.recovery_key.is_empty() {
             return Ok(None);
         }
         keyward_hsm::harden_process().map_err(Failure::from_error)?;
-        let key = read_private(&self.recovery_key)?;
-        let authorities = match (key.public.pin, &connect.ca) {
-            (None, Some(file)) => pem::authorities(file)?,
+        let keys = read_private(&self.recovery_key)?;
+        let authorities = match &connect.ca {
+            Some(file) if keys.iter().any(|key| key.public.pin.is_none()) => {
+                pem::authorities(file)?
+            }
             _ => Vec::new(),
         };
-        Ok(Some(TrustedKey { key, authorities }))
+        Ok(Some(TrustedKey { keys, authorities }))
     }
 }
 
@@ -62,29 +65,32 @@ pub fn verify_signer(
 }
 
 impl TrustedKey {
-    /// Returns the key's fingerprint.
-    pub fn fingerprint(&self) -> String {
-        self.key.public.fingerprint()
+    fn key_for(&self, header: &Header) -> Option<&PrivatePart> {
+        let wanted = &header.recovery.as_ref()?.fingerprint;
+        self.keys.iter().find(|key| key.public.fingerprint() == *wanted)
     }
 
-    /// Returns whether a snapshot says that it is for this key.
+    /// Returns whether a snapshot says that it is for one of the keys.
     pub fn is_named_by(&self, header: &Header) -> bool {
-        header.recovery.as_ref().is_some_and(|it| it.fingerprint == self.fingerprint())
+        self.key_for(header).is_some()
     }
 
-    /// Checks that a snapshot is for this key, and comes from the key's Region.
-    pub fn verify(&self, header: &Header, trailer: &Trailer) -> Result<(), RestoreError> {
+    /// Checks that a snapshot is for one of the keys, and comes from its Region. Returns that key.
+    pub fn verify(&self, header: &Header, trailer: &Trailer) -> Result<&PrivatePart, RestoreError> {
         trailer.verify_signature()?;
         let recovery = header.recovery.as_ref().ok_or(RestoreError::NoRecoveryKey)?;
-        if !self.is_named_by(header) {
+        let Some(key) = self.key_for(header) else {
             // The header is not trusted yet.
             let wanted = recovery.fingerprint.chars().take(64).collect();
-            return Err(RestoreError::OtherRecoveryKey { wanted, given: self.fingerprint() });
-        }
+            let given: Vec<_> = self.keys.iter().map(|key| key.public.fingerprint()).collect();
+            return Err(RestoreError::OtherRecoveryKey { wanted, given: given.join(" and ") });
+        };
         let signed_for = |authority: &Vec<u8>| verify_signer(header, trailer, authority).is_ok();
-        match &self.key.public.pin {
-            Some(pin) => recovery.verify(trailer, pin).map_err(|_| RestoreError::Forged),
-            None if self.authorities.iter().any(signed_for) => Ok(()),
+        match &key.public.pin {
+            Some(pin) => {
+                recovery.verify(trailer, pin).map(|()| key).map_err(|_| RestoreError::Forged)
+            }
+            None if self.authorities.iter().any(signed_for) => Ok(key),
             None if self.authorities.is_empty() => Err(RestoreError::NotPinned),
             None => Err(RestoreError::NotSignedByCa),
         }
@@ -101,10 +107,10 @@ impl TrustedKey {
         let of_parts: Vec<_> = reader.part_headers().filter_map(|it| it.recovery.clone()).collect();
         let header = reader.header().clone();
         let trailer = RealEnv.blocking(move || reader.skip()).await?;
-        self.verify(&header, &trailer)?;
+        let key = self.verify(&header, &trailer)?;
         let all = header.recovery.into_iter().chain(of_parts);
-        for recovery in all.filter(|it| it.fingerprint == self.fingerprint()) {
-            hsm.open_recovered(&self.key.secret, &recovery.domain_keys()?)
+        for recovery in all.filter(|it| it.fingerprint == key.public.fingerprint()) {
+            hsm.open_recovered(&key.secret, &recovery.domain_keys()?)
                 .map_err(SnapshotError::Hsm)?;
         }
         Ok(())

@@ -82,8 +82,8 @@ pub async fn verify(
         None => json!("not checked with a recovery key"),
     };
     let roots = matching_roots(&offline_hsm.hsm, &header).into_iter().map(|id| id.to_string());
-    let key =
-        offline_hsm.recovery_key.iter().map(|key| format!("recovery key {}", key.fingerprint()));
+    let key = header.recovery.iter().filter(|_| offline_hsm.recovery_key.is_some());
+    let key = key.map(|named| format!("recovery key {}", named.fingerprint));
     let domain_keys = content.state.domain_keys.keys();
     let opened = domain_keys.filter(|id| offline_hsm.hsm.has_domain_key(**id)).count();
     let in_stores = content.state.keys().filter(|key| key.store.is_some()).count();
