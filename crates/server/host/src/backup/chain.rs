@@ -7,7 +7,7 @@ use std::path::Path;
 use futures_util::{StreamExt, stream};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
-use keyward_object_store::{HiddenScan, Store, file_failure};
+use keyward_object_store::{HiddenScan, Store, file_failure, is_archived};
 use keyward_snapshot::Header;
 use keyward_terminal::output::errln;
 use keyward_terminal::{AtomicFile, Failure};
@@ -218,12 +218,13 @@ async fn choose(
              (for a restore, --snapshot-name)",
         ));
     }
-    Ok(match listed {
-        [.., earlier, _] if snapshots::has_overtaken(store, earlier, last).await? => {
-            earlier.clone()
-        }
-        _ => last.clone(),
-    })
+    let [.., earlier, _] = listed else { return Ok(last.clone()) };
+    match snapshots::has_overtaken(store, earlier, last).await {
+        Ok(true) => Ok(earlier.clone()),
+        // If it has further changes, a restore reports it as an end that is not merged.
+        Err(failure) if !is_archived(&failure) => Err(failure),
+        Ok(false) | Err(_) => Ok(last.clone()),
+    }
 }
 
 /// A job that starts again begins with a snapshot, and stores no part for the changes before it. Returns

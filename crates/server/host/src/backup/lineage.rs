@@ -53,8 +53,16 @@ pub struct Remembered {
 }
 
 impl Remembered {
-    pub fn place_of(&self, snapshot: &StoredSnapshot) -> Option<&Place> {
-        self.snapshots.get(snapshot.name())
+    /// Returns where a snapshot stands. Reads its header, unless that is remembered.
+    pub async fn place_of(
+        &self,
+        store: &Store,
+        snapshot: &StoredSnapshot,
+    ) -> Result<Place, Failure> {
+        match self.snapshots.get(snapshot.name()) {
+            Some(place) => Ok(place.clone()),
+            None => read_place(store, snapshot).await,
+        }
     }
 }
 
@@ -88,16 +96,11 @@ impl Lineage {
     ) -> Result<Self, Failure> {
         let mut listed = layout::snapshots(store).await?;
         listed.retain(|snapshot| snapshot.is_of(region_id));
-        let earlier = std::mem::take(&mut known.snapshots);
-        let reads = stream::iter(listed).map(|snapshot| async {
-            let place = match earlier.get(snapshot.name()) {
-                Some(place) => Ok(place.clone()),
-                None => read_place(store, &snapshot).await,
-            };
-            (snapshot, place)
-        });
+        let reads = stream::iter(&listed).map(|snapshot| known.place_of(store, snapshot));
+        let places: Vec<_> = reads.buffered(READS).collect().await;
+        known.snapshots.clear();
         let (mut last, mut unplaced) = (BTreeMap::<_, (Place, StoredSnapshot)>::new(), Vec::new());
-        for (snapshot, place) in reads.buffered(READS).collect::<Vec<_>>().await {
+        for (snapshot, place) in listed.into_iter().zip(places) {
             match place {
                 Ok(place) => {
                     known.snapshots.insert(snapshot.name().to_owned(), place.clone());

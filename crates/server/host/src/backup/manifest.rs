@@ -47,6 +47,9 @@ pub struct Manifest {
     pub redated: Redated,
     #[serde(default)]
     pub lineage: Remembered,
+    /// The snapshots of the ends that the Region lacked at the last run.
+    #[serde(default)]
+    pub unmerged: Vec<String>,
 }
 
 /// A snapshot, and when the Region recorded that it is stored.
@@ -83,6 +86,7 @@ impl Manifest {
             recoverable: None,
             redated: Redated::default(),
             lineage: Remembered::default(),
+            unmerged: Vec::new(),
         }
     }
 

@@ -9,12 +9,13 @@ use keyward_audit::SegmentCopy;
 use keyward_client::{Client, Retry};
 use keyward_commands::audit::parse_date_or_time;
 use keyward_model::NodeId;
-use keyward_object_store::{Object, Store};
+use keyward_object_store::{Object, Store, is_archived};
 use keyward_proto::v1;
 use keyward_snapshot::Header;
 use keyward_terminal::Failure;
 
 use super::layout::{self, StoredSnapshot, newest_trail};
+use super::lineage::Place;
 use super::manifest::Manifest;
 use super::run::Report;
 use super::trails::FILE_BYTES_MAX;
@@ -89,7 +90,8 @@ impl Retention {
             store.delete(&snapshot.object.name).await?;
             report.deleted_snapshots += 1;
         }
-        report.deleted_parts += delete_parts(store, (&others[count], &protected), new).await?;
+        report.deleted_parts +=
+            delete_parts((store, manifest), (&others[count], &protected), new).await?;
         Ok(())
     }
 
@@ -159,7 +161,8 @@ impl Retention {
 }
 
 /// Returns how many of the first files have only records from before `since_ms`. The time of a file is
-/// no proof of that, since one clock has set it. A damaged file goes with the next intact one.
+/// no proof of that, since one clock has set it. A damaged or archived file goes with the next
+/// intact one.
 async fn with_old_records(
     store: &Store,
     files: &[&Object],
@@ -168,7 +171,10 @@ async fn with_old_records(
 ) -> Result<usize, Failure> {
     let mut count = 0;
     for (at, file) in files.iter().enumerate() {
-        let content = store.read(&file.name, FILE_BYTES_MAX).await?;
+        let content = match store.read(&file.name, FILE_BYTES_MAX).await {
+            Err(failure) if is_archived(&failure) => None,
+            read => read?,
+        };
         let Some(latest) = content.as_deref().and_then(SegmentCopy::latest_time_in) else {
             continue;
         };
@@ -198,7 +204,7 @@ impl Manifest {
 /// Deletes the parts that continue no remaining snapshot, and returns their number. Those snapshots are
 /// the `protected` ones, `oldest`, and later ones up to `new`.
 async fn delete_parts(
-    store: &Store,
+    (store, manifest): (&Store, &Manifest),
     (oldest, protected): (&StoredSnapshot, &[StoredSnapshot]),
     new: &Header,
 ) -> Result<u64, Failure> {
@@ -208,20 +214,20 @@ async fn delete_parts(
         return Ok(0);
     }
     // Times alone must not decide, because a clock may have been wrong.
-    let mut headers = vec![new.clone()];
+    let mut places = vec![Place::of(new)];
     for snapshot in protected.iter().chain([oldest]) {
-        let read = snapshots::read(store, snapshot).await.and_then(|read| read);
+        let place = manifest.lineage.place_of(store, snapshot).await;
         // Another run has deleted the snapshot, and applies the retention.
-        if read.is_err()
+        if place.is_err()
             && layout::snapshots(store).await?.iter().all(|it| it.name() != snapshot.name())
         {
             return Ok(0);
         }
-        headers.push(read.map_err(|failure| failure.about(store.url(&snapshot.object.name)))?.0);
+        places.push(place?);
     }
     let mut expired = Vec::new();
     parts::scan(store, |part| {
-        let is_needed = headers.iter().any(|header| part.follows(header));
+        let is_needed = places.iter().any(|place| place.precedes(&part));
         if part.taken_ms < oldest.taken_ms && !is_needed && expired.len() < PARTS_MAX {
             expired.push(part.name);
         }

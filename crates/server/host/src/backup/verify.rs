@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use clap::Args;
 use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
 use keyward_commands::audit::remote::RegionHeads;
-use keyward_object_store::{Object, Store, file_failure};
+use keyward_object_store::{Object, Store, file_failure, is_archived};
 use keyward_snapshot::{Header, Trailer};
 use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure, pem};
@@ -18,10 +18,17 @@ use super::manifest::{Manifest, TrailRecord};
 use super::signed_heads::Witnesses;
 use super::{StoreArgs, format_time, parts, snapshots};
 
+const SNAPSHOT_COLUMNS: [&str; 6] =
+    ["Name", "Status", "Taken", "SignedBy", "RecoveryKey", "Reached"];
+const TRAIL_COLUMNS: [&str; 8] =
+    ["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied", "Unsigned"];
+/// The status of what is in an archive, and so was not checked.
+const INCOMPLETE: &str = "incomplete";
+
 /// The options of `keyward backup verify`.
 #[derive(Args)]
 pub struct VerifyArgs {
-    /// Of the snapshots, check only the newest
+    /// Of the snapshots, check only the newest, and pass although old audit files are archived
     #[arg(long)]
     newest: bool,
     /// Also compare the audit trails with the heads that the Region has now
@@ -49,7 +56,7 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     findings.extend(manifest.is_none().then(|| "the store has no usable manifest".to_owned()));
     findings.extend(snapshots.is_empty().then(|| "the store has no snapshot".to_owned()));
     let authorities = Authorities { pinned, manifest: manifest.as_ref() };
-    let (mut snapshot_rows, mut trail_rows) = (Vec::new(), Vec::new());
+    let (mut snapshot_rows, mut trail_rows, mut archived) = (Vec::new(), Vec::new(), Vec::new());
     let (parts, mut newest) = (parts::select(&store, |_| true).await?, None);
     for (number, snapshot) in (1..).zip(&snapshots) {
         let next_ms = snapshots.get(number).map(|next| next.taken_ms);
@@ -57,7 +64,16 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             continue;
         }
         let mut is_foreign = false;
-        let checked = snapshots::read(&store, snapshot).await?.and_then(|(header, trailer)| {
+        let read = match snapshots::read(&store, snapshot).await {
+            Err(failure) if is_archived(&failure) && next_ms.is_some() => {
+                archived.push(snapshot.name().to_owned());
+                let known = [snapshot.name(), INCOMPLETE, &format_time(snapshot.taken_ms)];
+                snapshot_rows.push(row_of(known.map(|it| json!(it)), SNAPSHOT_COLUMNS.len()));
+                continue;
+            }
+            read => read?,
+        };
+        let checked = read.and_then(|(header, trailer)| {
             let signer = authorities.signer(&header, &trailer, next_ms.is_none());
             is_foreign = signer.is_err() && trailer.verify_signature().is_ok();
             Ok((signer?, header))
@@ -105,8 +121,16 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             heads: witnesses.heads(name.node, &record, is_newest),
             is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
         };
-        let (row, records) =
-            verify_trail(&store, (*name, files), (record, signed), live, &mut findings).await?;
+        let verified = verify_trail(&store, (*name, files), (record, signed), live, &mut findings);
+        let (row, records) = match verified.await {
+            Err(failure) if is_archived(&failure) => {
+                archived.push(name.to_string());
+                let known = [json!(name.to_string()), json!(name.node), json!(INCOMPLETE)];
+                trail_rows.push(row_of(known, TRAIL_COLUMNS.len()));
+                continue;
+            }
+            verified => verified?,
+        };
         trail_rows.push(row);
         let next = next_records.entry(name.node).or_insert(records.start);
         if *next < records.start {
@@ -118,22 +142,33 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         }
         *next = records.end.max(*next);
     }
-    print_lists(
-        connect.output,
-        (&["Name", "Status", "Taken", "SignedBy", "RecoveryKey", "Reached"], &snapshot_rows),
-        (
-            &["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied", "Unsigned"],
-            &trail_rows,
-        ),
-    );
+    print_lists(connect.output, (&SNAPSHOT_COLUMNS, &snapshot_rows), (&TRAIL_COLUMNS, &trail_rows));
     if authorities.pinned.is_none() {
         errln!("warning: without --ca, only the store says which authority is the Region's");
+    }
+    for name in manifest.iter().flat_map(|manifest| &manifest.unmerged) {
+        errln!(
+            "warning: at the last run, the Region lacked changes of {name}: see `keyward backup status`"
+        );
+    }
+    if !archived.is_empty() {
+        let why =
+            format!("the check is incomplete, since objects are archived: {}", archived.join(", "));
+        if findings.is_empty() && !args.newest {
+            return Err(Failure::new(why).next("restore them from the archive, or pass --newest"));
+        }
+        errln!("warning: {why}");
     }
     if findings.is_empty() {
         return Ok(());
     }
     Err(Failure::new(format!("the backups are not intact: {}", findings.join("; ")))
         .next("see \"Verify\" in docs/operate/scheduled-backups.md"))
+}
+
+/// Returns a row of which only the first cells are known.
+fn row_of(known: [Value; 3], columns: usize) -> Vec<Value> {
+    known.into_iter().chain(std::iter::repeat(Value::Null)).take(columns).collect()
 }
 
 const fn status(is_intact: bool) -> &'static str {
