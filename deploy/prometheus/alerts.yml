@@ -426,6 +426,17 @@ groups:
             of the job.
           manual: operate/continuous-backup.md#if-the-job-or-the-store-is-down
 
+      - alert: KeywardBackupStoreDiffers
+        expr: max by (kms_region, finding) (keyward_finding{finding=~"backup-unmerged|backup-store-lost"}) == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.kms_region }} and its backup store differ: {{ $labels.finding }}"
+          description: >-
+            The Region has lost keys or revocations that the store has, or the store has lost its backups.
+            `keyward backup status` says which, and names the remedy.
+          manual: operate/continuous-backup.md#if-the-region-and-its-store-differ
+
       - alert: KeywardKeysWithoutBackup
         expr: max by (kms_region) (keyward_backup_unstored_material_age_seconds * keyward_lease_serving) > 2 * 3600
         for: 5m

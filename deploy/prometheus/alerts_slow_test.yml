@@ -97,6 +97,21 @@ tests:
         eval_time: 8h
         exp_samples: []
 
+  - name: KeywardBackupStoreDiffers
+    interval: 1m
+    input_series:
+      - series: keyward_finding{finding="backup-unmerged", kms_region="bad", instance="n1"}
+        values: 1x250
+      - series: keyward_finding{finding="backup-store-lost", kms_region="good", instance="n1"}
+        values: 0x250
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardBackupStoreDiffers", alertstate="firing", kms_region="bad"})
+        eval_time: 4h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardBackupStoreDiffers", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 4h
+        exp_samples: []
+
   - name: KeywardBackupBlocksKeys
     interval: 1m
     input_series:

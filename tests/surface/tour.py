@@ -22,6 +22,7 @@ NOT_RUN = {
     "keyward ui": "it does not end; test_console_guards.py reads its address",
     "keyward region confirm-deletions": "it needs an outage of days; test_old_timers.py reads its field",
     "keyward backup rule enable": "it needs a job that does not end, and prints the same as `lift`",
+    "keyward backup adopt": "it prints the same as `backup rule lift`",
     "keyward completions": "it prints a script",
     "keyward manual": "it prints no fields",
     "keyward drill app": "it takes minutes; test_drill_app.py reads its fields",

@@ -31,7 +31,7 @@ RELEASES = {
     "681116f": 16,
     "0eea2a9": 17,
 }
-OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 17
+OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 18
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))
 SCHEMA_ERROR = re.compile(f"the record has schema ({LATER_SCHEMAS}), and this build knows schemas 1 to {OLD_VERSION}")

@@ -36,7 +36,7 @@ VERSIONS = {
     "681116f": 16,
     "0eea2a9": 17,
 }
-NEWEST_VERSION = 17
+NEWEST_VERSION = 18
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -122,6 +122,7 @@ def assert_waits_for_finalizing(old, commit):
         11: ["cluster", "retire", "1"],
         12: ["fault", "add", "--hang"],
         14: ["fault", "add", "--error", "ServiceUnavailable"],
+        17: ["backup", "adopt", "/backups"],
     }
     stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
     assert error_code(stderr) == "UnsupportedOperationException"

@@ -42,8 +42,10 @@ impl RegionVersion {
     pub const IAM_REVIEWS: Self = Self(16);
     /// Added approvals that cover the secrets of their request.
     pub const APPROVED_SECRETS: Self = Self(17);
+    /// Added what the Region knows of its backup stores.
+    pub const STORE_RECORDS: Self = Self(18);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::APPROVED_SECRETS;
+    pub const NEWEST: Self = Self::STORE_RECORDS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.

@@ -2,8 +2,8 @@
 //! (`docs/decisions/0027-scheduled-backups.md`).
 //!
 //! * `layout.rs` and `parts.rs`: the names of the objects. `manifest.rs`: what a store knows besides.
-//! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`
-//!   and `retention.rs`. `follow.rs` stores the changes between two runs.
+//! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`,
+//!   `comparison.rs` and `retention.rs`. `follow.rs` stores the changes between two runs.
 //! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, `verify.rs` verifies,
 //!   and `restore.rs` restores. They need no Region.
 //! * `lineage.rs` finds the end of each history, and `sources.rs` gives them to every restore.
@@ -12,6 +12,7 @@
 
 mod chain;
 mod chain_ends;
+mod comparison;
 mod contents;
 mod follow;
 mod layout;
@@ -85,8 +86,18 @@ Compare `Reached` in the output with when the Region last worked: nothing else s
     /// Show the backup rule, and what is in no backup (operators only)
     #[command(after_help = "Example:\n  keyward backup status
 
-The exit status is 1 if the rule is on, and new key material cannot be used now.")]
+The exit status is 1 if new key material cannot be used now, if a store has lost its backups, or if a store has
+changes that the Region lacks.")]
     Status,
+    /// Accept a store that has lost its backups as a new one, or forget one that is no longer used
+    /// (operators only)
+    #[command(after_help = "Example:\n  keyward backup adopt /mnt/backups/eu-west-1
+
+First make sure that the store's volume is mounted. Otherwise the job fills the bare directory.")]
+    Adopt {
+        /// The path or URL, as `keyward backup status` shows it
+        store: String,
+    },
     /// Decide whether new key material waits until it is in a backup (operators only)
     #[command(subcommand, after_help = "Example:\n  keyward backup rule enable")]
     Rule(rule::RuleCommand),
@@ -147,6 +158,7 @@ pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(),
         BackupCommand::Run(args) => Box::pin(run::run(connect, &args)).await,
         BackupCommand::Restore(args) => Box::pin(restore::restore(connect, *args)).await,
         BackupCommand::Status => rule::status(connect).await,
+        BackupCommand::Adopt { store } => rule::adopt(connect, &store).await,
         BackupCommand::Rule(command) => rule::set(connect, command).await,
         BackupCommand::List(store) => contents::list(connect, &store).await,
         BackupCommand::Verify(args) => verify::verify(connect, &args).await,

@@ -60,6 +60,7 @@ fn history_message(report: HistoryReport) -> v1::DescribeHistoryResponse {
         conflict_count: report.conflicts.count,
         dismissed_count: report.conflicts.dismissed,
         unchecked_regions: report.unchecked.iter().map(ToString::to_string).collect(),
+        unmerged_snapshots: report.unmerged_snapshots,
     }
 }
 

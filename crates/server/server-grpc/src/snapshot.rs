@@ -10,7 +10,7 @@ use keyward_authority::fingerprint;
 use keyward_model::{KmsError, Timestamp};
 use keyward_proto::v1;
 use keyward_proto::v1::snapshot_service_server::SnapshotService;
-use keyward_service::Changes;
+use keyward_service::{Changes, StoredHistory};
 use keyward_state::JournalPosition;
 use tonic::{Request, Response, Status};
 
@@ -188,6 +188,35 @@ impl SnapshotService for SnapshotServiceHandler {
         self.operator.serve(&request, vec![("store", r.store.clone())], record).await
     }
 
+    async fn report_store(
+        &self,
+        request: Request<v1::ReportStoreRequest>,
+    ) -> Result<Response<v1::ReportStoreResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let report = |call| async move {
+            let histories = r.histories.iter().map(stored_history).collect::<Result<_, _>>()?;
+            let compared = cluster.report_store(call, &r.store, histories).await?;
+            Ok(v1::ReportStoreResponse {
+                has_lost_backups: compared.has_lost_backups,
+                unmerged_snapshots: compared.unmerged,
+                has_noted_history: compared.has_noted_history,
+            })
+        };
+        self.operator.serve(&request, vec![("store", r.store.clone())], report).await
+    }
+
+    async fn adopt_store(
+        &self,
+        request: Request<v1::AdoptStoreRequest>,
+    ) -> Result<Response<v1::AdoptStoreResponse>, Status> {
+        let (r, cluster) = (request.get_ref(), &self.operator.kms.cluster);
+        let adopt = |call| async move {
+            cluster.adopt_store(call, &r.store).await?;
+            Ok(v1::AdoptStoreResponse {})
+        };
+        self.operator.serve(&request, vec![("store", r.store.clone())], adopt).await
+    }
+
     async fn sign_audit_heads(
         &self,
         request: Request<v1::SignAuditHeadsRequest>,
@@ -217,7 +246,8 @@ impl SnapshotService for SnapshotServiceHandler {
         request: Request<v1::GetBackupStatusRequest>,
     ) -> Result<Response<v1::GetBackupStatusResponse>, Status> {
         let read = |call| async move {
-            let (journal, blocked) = self.operator.kms.cluster.backup_status(call).await?;
+            let (state, blocked) = self.operator.kms.cluster.backup_status(call).await?;
+            let journal = state.journal();
             Ok(v1::GetBackupStatusResponse {
                 rule_enabled: journal.is_required,
                 blocked: blocked.map(str::to_owned),
@@ -226,6 +256,8 @@ impl SnapshotService for SnapshotServiceHandler {
                 unstored_changes: journal.changes.unstored(),
                 unstored_changes_since: journal.changes.unstored_since().map(keyward_api::date),
                 confirmed: journal.confirmed.map(keyward_api::date),
+                lost_stores: state.lost_stores(),
+                unmerged_snapshots: state.unmerged_snapshots(),
             })
         };
         self.operator.serve(&request, Vec::new(), read).await
@@ -251,6 +283,15 @@ impl SnapshotService for SnapshotServiceHandler {
         };
         self.operator.serve(&request, Vec::new(), test).await
     }
+}
+
+fn stored_history(given: &v1::StoredHistory) -> Result<StoredHistory, KmsError> {
+    let mut history = [0; 16];
+    hex::decode_to_slice(&given.history, &mut history)
+        .map_err(|_| KmsError::validation("History must have 32 hexadecimal digits"))?;
+    let ends = given.ends.iter().map(|it| JournalPosition { number: it.number, mark: it.mark });
+    let (snapshot, snapshot_number) = (given.snapshot.clone(), given.snapshot_number);
+    Ok(StoredHistory { history, snapshot, snapshot_number, ends: ends.collect() })
 }
 
 fn position(field: &str, given: Option<v1::JournalPosition>) -> Result<JournalPosition, KmsError> {

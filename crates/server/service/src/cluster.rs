@@ -2,6 +2,7 @@
 //! their rehearsals.
 
 mod backup_rule;
+pub(crate) mod backup_stores;
 pub(crate) mod changes;
 pub(crate) mod domain_keys;
 pub(crate) mod findings;

@@ -33,6 +33,8 @@ pub struct HistoryReport {
     pub conflicts: Arc<Conflicts>,
     /// The linked Regions whose changes may still add to this report.
     pub unchecked: Vec<Region>,
+    /// The snapshots with changes that the Region lacks.
+    pub unmerged_snapshots: Vec<String>,
 }
 
 impl<E: Env> Kms<E> {
@@ -65,6 +67,7 @@ impl<E: Env> Kms<E> {
                 closed_count: closed.len() as u64,
                 conflicts: Arc::clone(state.conflicts()),
                 unchecked,
+                unmerged_snapshots: state.unmerged_snapshots(),
             }
         };
         Ok(self.host.env().blocking(report).await)

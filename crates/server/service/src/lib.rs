@@ -63,6 +63,7 @@ pub use certificates::expiry::{Expiries, Expiry, operators_expire};
 pub use certificates::families::ListedFamily;
 pub use certificates::node_certificate::NodeCredentials;
 pub use certificates::outside::AuthorityInfo;
+pub use cluster::backup_stores::{StoreComparison, StoredHistory};
 pub use cluster::changes::Changes;
 pub use cluster::findings::FINDINGS;
 pub use cluster::founding::{ClaimedCertificate, Founding};

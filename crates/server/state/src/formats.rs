@@ -132,6 +132,8 @@ fn formats() -> Formats {
     f.row::<backups::journal::JournalEntry>("journal", |_| 1u64.to_be_bytes().into());
     f.since(13);
     written(f, "meta/fault_rules", |tx, row| tx.put_fault_rules(row));
+    f.since(18);
+    written(f, "meta/backup_stores", |tx, row| tx.put_store_records(row));
     formats
 }
 

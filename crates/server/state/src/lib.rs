@@ -80,6 +80,7 @@ pub use backups::journal::{
     Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
 };
 pub use backups::reports::{BackupRecord, InBackups, Retention};
+pub use backups::stores::StoreRecord;
 pub use budgets::limits::{BudgetScope, BudgetUse};
 pub use certificates::families::CertificateFamily;
 pub use certificates::rows::{AuthorityHolders, FormerAuthority, OutsideAuthority};

@@ -27,7 +27,7 @@ impl ChainEnds {
             return Ok(true);
         }
         // Retention deletes them too, once there is a later snapshot.
-        let newest = newest_snapshot(store).await?;
+        let Some(newest) = layout::snapshots(store).await?.pop() else { return Ok(false) };
         let Ok((header, _)) = snapshots::read(store, &newest).await? else { return Ok(false) };
         let number = |header: &Header| header.position().map_or(0, |it| it.number);
         let (mut end, mut last_part) = (number(&header), None);

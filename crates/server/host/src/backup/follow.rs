@@ -15,6 +15,7 @@ use keyward_terminal::{ConnectArgs, Exit, Failure};
 use tokio::sync::{Notify, watch};
 
 use super::chain_ends::{ChainEnds, newest_snapshot};
+use super::comparison;
 use super::parts::StoredPart;
 use super::record::{confirm, message_of};
 use super::run::{RunArgs, run_once};
@@ -76,7 +77,8 @@ impl Job<'_> {
     async fn repeat_runs(&self, interval: Duration) -> Failure {
         let has_stored = Cell::new(false);
         let offer = |header: &Header| {
-            has_stored.set(true);
+            // A later Region remembers that, also while the job restarts.
+            has_stored.set(!comparison::is_possible(header));
             self.base.send_modify(|base| *base = base.take().or_else(|| Some(header.clone())));
         };
         let (mut is_first, mut pause) = (true, PAUSE);

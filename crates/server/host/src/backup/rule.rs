@@ -1,10 +1,12 @@
-//! `keyward backup rule` and `keyward backup status`.
+//! `keyward backup rule`, `keyward backup status` and `keyward backup adopt`.
 
 use clap::Subcommand;
 use keyward_proto::v1;
 use keyward_terminal::output::{date, print_done, print_fields};
 use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::json;
+
+use super::comparison::{HOW_TO_MERGE, lost_backups};
 
 /// The commands of `keyward backup rule`.
 #[derive(Subcommand)]
@@ -38,6 +40,16 @@ pub async fn set(connect: &ConnectArgs, command: RuleCommand) -> Result<(), Fail
     Ok(())
 }
 
+pub async fn adopt(connect: &ConnectArgs, store: &str) -> Result<(), Failure> {
+    let store = store.trim_end_matches('/').to_owned();
+    connect.operator()?.call(v1::AdoptStoreRequest { store: store.clone() }).await?;
+    print_done(
+        connect.output,
+        &format!("{store} counts as a new store from its job's next run on"),
+    );
+    Ok(())
+}
+
 pub async fn status(connect: &ConnectArgs) -> Result<(), Failure> {
     let (client, request) = (connect.operator()?, v1::GetBackupStatusRequest {});
     let call = client.call(request);
@@ -50,8 +62,17 @@ pub async fn status(connect: &ConnectArgs) -> Result<(), Failure> {
         ("UnstoredChanges", json!(status.unstored_changes)),
         ("UnstoredChangesSince", time(status.unstored_changes_since)),
         ("LastConfirmed", time(status.confirmed)),
+        ("LostStores", json!(status.lost_stores)),
+        ("UnmergedSnapshots", json!(status.unmerged_snapshots)),
     ];
     print_fields(connect.output, &fields);
+    if let Some(store) = status.lost_stores.first() {
+        return Err(lost_backups(store));
+    }
+    if let (Some(snapshot), None) = (status.unmerged_snapshots.first(), &status.blocked) {
+        return Err(Failure::new(format!("the Region lacks keys or revocations of {snapshot}"))
+            .next(HOW_TO_MERGE));
+    }
     status.blocked.map_or(Ok(()), |why| {
         Err(Failure::new(format!("no key can be created or rotated: {why}"))
             .next("see docs/operate/continuous-backup.md#if-the-job-or-the-store-is-down"))

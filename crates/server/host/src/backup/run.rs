@@ -16,7 +16,7 @@ use super::layout::{self, StoredSnapshot};
 use super::manifest::Manifest;
 use super::record::{check_last, confirm, record};
 use super::retention::Retention;
-use super::{follow, format_time, open, signed_heads, snapshots, trails};
+use super::{comparison, follow, format_time, open, signed_heads, snapshots, trails};
 use crate::certificates::{current_authority, keep_credentials_valid};
 
 /// The options of `keyward backup run`.
@@ -250,8 +250,9 @@ async fn put_snapshot(
 ) -> Result<(), Failure> {
     let checked = check_last((client, store), &received.header, manifest, report).await;
     let began_history = report.note("the earlier backups were not compared", checked);
+    let is_outdated = comparison::compare((client, store), &received.header, manifest).await?;
     // The store has other changes under the name of the history that has just ended.
-    if began_history == Some(true) {
+    if began_history == Some(true) || is_outdated {
         received = snapshots::receive(client, store).await?;
     }
     let snapshots::Received { draft, header, bytes, authority } = received;
@@ -264,8 +265,14 @@ async fn put_snapshot(
         if header.has_recovery_key() {
             manifest.recoverable = Some(name.clone());
         }
-        report.stored = Some(Stored { name, header, bytes, is_checked: began_history.is_some() });
+        let compared = comparison::compare((client, store), &header, manifest).await;
+        let is_checked = began_history.is_some()
+            && report.note("the snapshot was not reported", compared).is_some();
+        report.stored = Some(Stored { name, header, bytes, is_checked });
     }
+    report.warnings.extend(manifest.unmerged.iter().map(|name| {
+        format!("the Region lacks keys or revocations of {name}: {}", comparison::HOW_TO_MERGE)
+    }));
     Ok(())
 }
 

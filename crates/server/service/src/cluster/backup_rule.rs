@@ -50,11 +50,11 @@ impl<E: Env> Cluster<E> {
         })
     }
 
-    /// Returns the end of the journal, and why new material cannot be used now, if that is so.
+    /// Returns the latest state, and why new material cannot be used now, if that is so.
     pub async fn backup_status(
         &self,
         call: OperatorCall,
-    ) -> Result<(Arc<Journal>, Option<&'static str>), KmsError> {
+    ) -> Result<(Arc<State>, Option<&'static str>), KmsError> {
         call.state.version().require(RegionVersion::JOURNAL, "the status of backups")?;
         let blocked = match (call.state.journal().is_required, &call.state.recovery_key) {
             (false, _) => None,
@@ -62,7 +62,7 @@ impl<E: Env> Cluster<E> {
             (true, Some(_)) => (self.host.probe_backup(call.deadline).await.is_err())
                 .then_some("no job confirms changes, so the job or its store is down or slow"),
         };
-        Ok((Arc::clone(self.host.node.state().journal()), blocked))
+        Ok((self.host.node.state(), blocked))
     }
 
     /// Records that a store can restore the state at a position.

@@ -11,8 +11,20 @@ use keyward_state::State;
 use super::Cluster;
 
 /// The names of all findings.
-pub const FINDINGS: [&str; 10] =
-    [BEHIND, AUDIT_DISK, TIME, TWICE, NOT_ADMITTED, LINK, BACKUP, MATERIAL, STALLED, HSM];
+pub const FINDINGS: [&str; 12] = [
+    BEHIND,
+    AUDIT_DISK,
+    TIME,
+    TWICE,
+    NOT_ADMITTED,
+    LINK,
+    BACKUP,
+    MATERIAL,
+    STALLED,
+    HSM,
+    UNMERGED,
+    STORE,
+];
 pub(super) const BEHIND: &str = "node-behind";
 const AUDIT_DISK: &str = "audit-disk-slow";
 const TIME: &str = "region-time";
@@ -23,6 +35,8 @@ const BACKUP: &str = "backup-blocks-keys";
 const MATERIAL: &str = "stored-material";
 const STALLED: &str = "changes-stalled";
 const HSM: &str = "hsm-down";
+const UNMERGED: &str = "backup-unmerged";
+const STORE: &str = "backup-store-lost";
 
 pub(super) const BEHIND_TEXT: &str =
     "it has not applied the latest changes: check its disk, and its link to the leader";
@@ -195,6 +209,25 @@ impl<E: Env> Cluster<E> {
                 BACKUP,
                 GRACE,
                 if_so(has_no_job, "no key can be created: see `keyward backup status`"),
+            ),
+            (
+                UNMERGED,
+                Duration::ZERO,
+                state.unmerged_snapshots().first().map(|snapshot| {
+                    format!(
+                        "the Region lacks keys or revocations of {snapshot}: see `keyward backup status`"
+                    )
+                }),
+            ),
+            (
+                STORE,
+                GRACE,
+                state.lost_stores().first().map(|store| {
+                    format!(
+                        "the store {store} has lost its backups: mount its volume again, or if they \
+                         are gone for good, run `keyward backup adopt`"
+                    )
+                }),
             ),
         ]
     }

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use keyward_model::{ErrorCode, KmsError, RegionVersion, Timestamp};
 
 use crate::backups::journal::{BackupCommand, Journal, JournalEntry};
-use crate::backups::{META_JOURNAL, META_LAST_BACKUP, META_RETENTIONS};
+use crate::backups::{META_JOURNAL, META_LAST_BACKUP, META_RETENTIONS, META_STORES};
 use crate::cluster::recovery_key::RecoveryKey;
 use crate::cluster::rows::RegionFacts;
 use crate::cluster::{META_CLOCK, META_COUNTERS};
@@ -23,9 +23,8 @@ use crate::tx::Tx;
 /// Some rows can wait longer than the rest of their table.
 fn urgency(table: Table, key: &[u8]) -> Urgency {
     match (table, key) {
-        (Table::Meta, META_JOURNAL | META_USAGE | META_LAST_BACKUP | META_RETENTIONS | META_CLOCK) => {
-            Urgency::Later
-        }
+        (Table::Meta, META_JOURNAL | META_USAGE | META_CLOCK)
+        | (Table::Meta, META_LAST_BACKUP | META_RETENTIONS | META_STORES) => Urgency::Later,
         (Table::Meta, META_COUNTERS | META_KEY_USES_SINCE)
         // A session, which a restore ends anyway.
         | (Table::AccessKeys, [b'A', b'S', b'I', b'A', ..]) => Urgency::WithOthers,
@@ -139,6 +138,8 @@ impl Tx<'_> {
             BackupCommand::SuspendKey { key, call } => self.suspend_key(*key, call.as_ref()),
             BackupCommand::ResumeKey(call) => self.resume_key(call),
             BackupCommand::RecordRetention(store, kept) => self.record_retention(store, *kept),
+            BackupCommand::RecordStore(record, passed) => self.record_store(record, passed),
+            BackupCommand::ForgetStore(store) => self.forget_store(store),
         }
         DONE
     }

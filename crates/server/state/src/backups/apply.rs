@@ -72,7 +72,7 @@ impl Tx<'_> {
         }
     }
 
-    /// Notes that a restore has brought back all of these states. `record_change` writes the row.
+    /// Notes that the Region has all of these states. `record_change` writes the row.
     pub(crate) fn note_restored(&mut self, positions: impl Iterator<Item = JournalPosition>) {
         if self.state.version() >= RegionVersion::JOURNAL {
             let restored = &mut Arc::make_mut(&mut self.state.backups.journal).restored;

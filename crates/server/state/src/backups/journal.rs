@@ -11,6 +11,7 @@ use serde::{Deserialize, Serialize};
 
 use super::META_JOURNAL;
 use super::reports::Retention;
+use super::stores::StoreRecord;
 use crate::cluster::{META_CLOCK, META_TIME};
 use crate::codec;
 use crate::ids::CallId;
@@ -148,6 +149,10 @@ pub enum BackupCommand {
     ResumeKey(CallId),
     /// A job reports what the store with this path or URL keeps.
     RecordRetention(String, Retention),
+    /// A job reports its store, of whose ends the Region has passed these.
+    RecordStore(StoreRecord, Vec<JournalPosition>),
+    /// An operator accepts the store with this path or URL as it is now.
+    ForgetStore(#[serde(with = "codec::Requires::<18>")] String),
 }
 
 /// What the journal knows of a position.

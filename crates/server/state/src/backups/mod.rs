@@ -3,6 +3,7 @@
 mod apply;
 pub(crate) mod journal;
 pub(crate) mod reports;
+pub(crate) mod stores;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,6 +14,7 @@ use rpds::RedBlackTreeMapSync;
 
 use self::journal::{Journal, WaitingMaterial};
 use self::reports::{BackupRecord, Retention};
+use self::stores::StoreRecord;
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
 use crate::state::State;
@@ -24,6 +26,8 @@ pub(crate) const META_LAST_BACKUP: &[u8] = b"last_backup";
 pub(crate) const META_JOURNAL: &[u8] = b"journal";
 /// Key of the row with what the backup stores keep.
 pub(crate) const META_RETENTIONS: &[u8] = b"retentions";
+/// Key of the row with what jobs have reported of their stores.
+pub(crate) const META_STORES: &[u8] = b"backup_stores";
 
 /// The part's rows and indexes.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,6 +39,7 @@ pub(crate) struct BackupsPart {
     waiting: RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial>,
     /// What each backup store keeps, by its path or URL.
     retentions: Arc<BTreeMap<String, Retention>>,
+    stores: Arc<Vec<StoreRecord>>,
 }
 
 impl BackupsPart {
@@ -63,6 +68,7 @@ pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
     state.backups.last_backup = load_meta(store, META_LAST_BACKUP)?;
     state.backups.journal = load_meta(store, META_JOURNAL)?.unwrap_or_default();
     state.backups.retentions = load_meta(store, META_RETENTIONS)?.unwrap_or_default();
+    state.backups.stores = load_meta(store, META_STORES)?.unwrap_or_default();
     load_table(store, Table::WaitingMaterials, |waiting: WaitingMaterial| {
         state.backups.waiting.insert_mut((waiting.key, waiting.material), waiting);
     })

@@ -29,6 +29,10 @@ pub async fn show(client: &Client, format: Format, check: bool) -> Result<(), Fa
         ))
         .next("see docs/operate/histories.md"));
     }
+    if let (true, Some(snapshot)) = (check, history.unmerged_snapshots.first()) {
+        return Err(Failure::new(format!("the Region lacks keys or revocations of {snapshot}"))
+            .next("merge it: see docs/operate/continuous-backup.md#if-the-region-and-its-store-differ"));
+    }
     if check && !history.unchecked_regions.is_empty() {
         return Err(Failure::new(format!(
             "the lists may be incomplete, because the changes of {} have not arrived",
@@ -58,6 +62,7 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
         ("ConflictCount", json!(open_conflicts)),
         ("LastConflict", json!(history.conflict_count)),
         ("UncheckedRegions", json!(history.unchecked_regions)),
+        ("UnmergedSnapshots", json!(history.unmerged_snapshots)),
     ];
     if format == Format::Json {
         fields.extend([

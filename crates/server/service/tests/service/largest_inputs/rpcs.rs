@@ -133,6 +133,15 @@ async fn of_backups(grpc: &Grpc<'_>) {
     let position = v1::JournalPosition { number: position.number, mark: position.mark };
     call!(grpc, CheckLastBackupRequest, stored_ms = recorded.stored_ms, position = position);
     call!(grpc, ConfirmBackupRequest, position = position);
+    let stored = |number: u64| v1::StoredHistory {
+        history: format!("{number:032x}"),
+        snapshot: "s".repeat(256),
+        snapshot_number: number,
+        ends: vec![v1::JournalPosition { number, mark: 1 }; 2],
+    };
+    let (store, histories) = ("s".repeat(2048), Vec::from_iter((1..=256).map(stored)));
+    call!(grpc, ReportStoreRequest, store = store.clone(), histories = histories);
+    call!(grpc, AdoptStoreRequest, store = store);
     for at in 0..PAGE {
         call!(grpc, DisablePrincipalRequest, arn = format!("{IAM}:user/u{at}"));
     }

@@ -1,0 +1,88 @@
+//! What the Region knows of its backup stores. With that, it notices a store that has lost its backups,
+//! and one that has changes which the Region has lost.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use keyward_model::PrincipalArn;
+use serde::{Deserialize, Serialize};
+
+use super::META_STORES;
+use super::journal::JournalPosition;
+use crate::codec;
+use crate::ids::HistoryId;
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// The most records. A further one replaces the one that was unchanged longest.
+const RECORDS_MAX: usize = 16;
+
+/// What a job has last reported of its store.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreRecord {
+    /// The store's path or URL.
+    #[serde(with = "codec::Requires::<18>")]
+    pub store: String,
+    /// The job's principal. The jobs of two machines can have two stores with one path.
+    pub job: PrincipalArn,
+    /// The history and the last change of the latest snapshot that the store has had.
+    pub reached: Option<(HistoryId, u64)>,
+    /// Whether it now has neither that snapshot nor a later one.
+    pub is_lost: bool,
+    /// The ends of other histories that the Region lacked, with the names of their snapshots.
+    pub unmerged: Vec<(String, JournalPosition)>,
+}
+
+impl State {
+    /// Returns what the jobs have reported of their stores.
+    #[must_use]
+    pub fn store_records(&self) -> &[StoreRecord] {
+        &self.backups.stores
+    }
+
+    /// Returns the stores that have lost their backups.
+    #[must_use]
+    pub fn lost_stores(&self) -> Vec<String> {
+        let lost = self.store_records().iter().filter(|it| it.is_lost);
+        Vec::from_iter(BTreeSet::from_iter(lost.map(|it| it.store.clone())))
+    }
+
+    /// Returns the snapshots with changes that the Region lacks, each as `NAME in STORE`.
+    #[must_use]
+    pub fn unmerged_snapshots(&self) -> Vec<String> {
+        let all = self.store_records().iter().flat_map(|record| {
+            let ends = record.unmerged.iter();
+            let lacked = ends.filter(|(_, end)| !self.journal().restored.contains(end));
+            lacked.map(|(snapshot, _)| format!("{snapshot} in {}", record.store))
+        });
+        Vec::from_iter(BTreeSet::from_iter(all))
+    }
+}
+
+impl Tx<'_> {
+    /// `passed` are ends of the store that the journal has now, and would forget.
+    pub(crate) fn record_store(&mut self, record: &StoreRecord, passed: &[JournalPosition]) {
+        let mut all = self.state.store_records().to_vec();
+        all.retain(|it| (&it.store, &it.job) != (&record.store, &record.job));
+        all.push(record.clone());
+        all.drain(..all.len().saturating_sub(RECORDS_MAX));
+        self.put_store_records(all);
+        if !passed.is_empty() {
+            // A restore must know this too.
+            self.await_this_change();
+            self.note_restored(passed.iter().copied());
+        }
+    }
+
+    pub(crate) fn forget_store(&mut self, store: &str) {
+        let mut all = self.state.store_records().to_vec();
+        all.retain(|it| it.store != store);
+        self.put_store_records(all);
+    }
+
+    pub(crate) fn put_store_records(&mut self, all: Vec<StoreRecord>) {
+        self.batch.put(Table::Meta, META_STORES, codec::encode(&all));
+        self.state.backups.stores = Arc::new(all);
+    }
+}
