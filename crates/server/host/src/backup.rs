@@ -7,6 +7,7 @@
 //! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, `verify.rs` verifies,
 //!   and `restore.rs` restores. They need no Region.
 //! * `lineage.rs` finds the end of each history, and `sources.rs` gives them to every restore.
+//! * `survivor.rs`: compares a node with a store, before a recovery.
 //! * `rehearse.rs`: restores a snapshot, and uses its keys.
 //! * `rule.rs`: the backup rule, and what is in no backup.
 
@@ -29,6 +30,7 @@ mod run;
 mod signed_heads;
 mod snapshots;
 pub(crate) mod sources;
+pub(crate) mod survivor;
 mod trails;
 mod verify;
 

@@ -8,8 +8,8 @@ use keyward_commands::cluster_health::{
 };
 use keyward_commands::upgrade::{UpgradeCommand, Versions, upgrade};
 use keyward_node::{
-    ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverArgs, RecoverOperatorArgs,
-    ResumeArgs, claim, init, invite, join, prepare, readdress, recover, recover_operator, resume,
+    ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverOperatorArgs, ResumeArgs,
+    claim, init, invite, join, prepare, readdress, recover, recover_operator, resume,
 };
 use keyward_proto::v1;
 use keyward_terminal::output::{
@@ -18,6 +18,7 @@ use keyward_terminal::output::{
 use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
+use crate::backup::survivor::RecoverWithStore;
 use crate::ca_file::{AFTER_REMOVAL, current_authority};
 
 /// The commands of `keyward cluster`.
@@ -54,9 +55,9 @@ of the certificate's lifetime is over. Then it renews the certificate.")]
     /// lost
     #[command(
         after_help = "Example:\n  keyward cluster recover --config /etc/keyward/keyward.toml \
-                      --lost 2,3"
+                      --lost 2,3 --store /mnt/backups/eu-west-1"
     )]
-    Recover(RecoverArgs),
+    Recover(Box<RecoverWithStore>),
     /// Let a node take part again that is suspended because the Region was recovered or restored
     /// without it. Run this as root on its host, with the node stopped
     #[command(after_help = "Example:
@@ -155,7 +156,7 @@ pub async fn cluster(
         ClusterCommand::Init(args) => init(args, format).await?,
         ClusterCommand::Prepare(args) => prepare(&args, format)?,
         ClusterCommand::Claim(args) => claim(args, connect, format).await?,
-        ClusterCommand::Recover(args) => recover(args, format).await?,
+        ClusterCommand::Recover(args) => recover(args.checked(connect).await?, format).await?,
         ClusterCommand::Resume(args) => resume(args, format).await?,
         ClusterCommand::Readdress(args) => readdress(args, format).await?,
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,

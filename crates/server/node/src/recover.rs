@@ -6,13 +6,13 @@ use clap::Args;
 use keyward_audit::Value;
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
-use keyward_raft::{StoresSummary, force_single_member};
-use keyward_state::Store;
+use keyward_raft::{StoresSummary, force_single_member, read_stopped_stores};
+use keyward_state::{RestoreSource, Store};
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, errln, outln, print_fields};
 use serde_json::json;
 
-use crate::config::ConfigFile;
+use crate::config::{Config, ConfigFile, Overrides};
 use crate::stopped::StoppedNode;
 
 /// The options of `keyward cluster recover`.
@@ -23,6 +23,24 @@ pub struct RecoverArgs {
     /// Ids of all other nodes, which are then lost to the Region permanently
     #[arg(long, value_delimiter = ',', value_name = "NODE,NODE")]
     lost: Vec<NodeId>,
+}
+
+impl RecoverArgs {
+    /// Reads the state and the log of the survivor.
+    pub async fn read_survivor(&self) -> Result<RestoreSource, Failure> {
+        let config = Config::load(&self.node.config, &Overrides::default());
+        let data = config.map_err(Failure::from_error)?.node.data;
+        crate::data_version::check(&data).await?;
+        let read = move || {
+            let mut source = None;
+            read_stopped_stores::<RealEnv>(&data, &mut |rows, unapplied| {
+                RestoreSource::read(rows, unapplied).map(|read| source = Some(read))
+            })?;
+            source.ok_or_else(|| std::io::Error::other("it has no state"))
+        };
+        let read = RealEnv.blocking(read).await;
+        read.map_err(|error| Failure::new(format!("cannot read the data directory: {error}")))
+    }
 }
 
 /// Shows what would be lost. Recovers the Region only if `--lost` names every other node.
@@ -115,7 +133,8 @@ What may be lost: every change that was acknowledged after entry {} and did not 
 that were created, disabled, rotated or deleted, and principals that were disabled. Data that was encrypted
 under a lost key can never be decrypted.
 Before you continue: this command cannot query stopped nodes. Run it on every survivor, without --lost. Recover
-on the node whose last entry has the highest term and, among those, the highest number.
+on the node whose last entry has the highest term and, among those, the highest number. If the Region has backups,
+pass --store: they may have changes that no survivor has.
 What may be gained: changes in this node's log that were never acknowledged take effect.",
         found.last.0,
         found.last.1,
