@@ -7,8 +7,10 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/": "0eea2a9",
+    "upgrade/": "76fa964",
 }
+# The commits that were released. The stored data of any other commit is tested with the integrations.
+RELEASED = {"7133692", "ac50cd6", "b3a7e88", "76fa964"}
 
 # Rust tests, as filters of cargo-nextest. `test_tiers.py` checks that each test matches exactly one.
 _TIMING = r"test(/(^|::)timing::/) | (package(keyward-policy) & test(/^speed::/))"

@@ -1,4 +1,4 @@
-"""Upgrades from versions 0.1.0 and 0.9.0 with the real binaries. rolling_load.py says which calls may fail."""
+"""Upgrades from the released versions, with the real binaries. rolling_load.py says which calls may fail."""
 
 import base64
 import contextlib
@@ -18,19 +18,7 @@ from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
 pytestmark = pytest.mark.integration
 
 # The Region version of each release. A test starts from the first release, unless it has `each_release`.
-RELEASES = {
-    "ac50cd6": 3,
-    "b3a7e88": 9,
-    "bce37ef": 10,
-    "0ffb1e5": 11,
-    "03f3f68": 12,
-    "a73fa9f": 13,
-    "d21a691": 14,
-    "5ec03ad": 15,
-    "458b1db": 15,
-    "681116f": 16,
-    "0eea2a9": 17,
-}
+RELEASES = {"ac50cd6": 3, "b3a7e88": 9, "76fa964": 17}
 OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 18
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))

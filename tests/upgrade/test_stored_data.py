@@ -35,6 +35,7 @@ VERSIONS = {
     "458b1db": 15,
     "681116f": 16,
     "0eea2a9": 17,
+    "76fa964": 17,
 }
 NEWEST_VERSION = 18
 LATER_SCHEMA = 100
