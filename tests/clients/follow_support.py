@@ -53,12 +53,13 @@ class Protected(Site):
         return self(f"key encrypt {key}", stdin="secret")["CiphertextBlob"]
 
     @contextlib.contextmanager
-    def restored(self, options="", store=None):
+    def restored(self, options="", store=None, snapshot=None):
         """Yields the report of a restore, and the principal `app` of the restored Region."""
         with reserve_ports() as ports:
             machines, name = Machines(self.regions.binary, self.directory, ports.getsockname()[1] + 1), next(NUMBERS)
-            source = f"--from {store or self.job.store} --recovery-key {self.recovery_key}"
-            report = machines.nobody(f"backup restore {source} {machines.machine(f'new-{name}')} {options}")
+            command = f"snapshot restore {snapshot}" if snapshot else f"backup restore --from {store or self.job.store}"
+            command += f" --recovery-key {self.recovery_key} {machines.machine(f'new-{name}')} {options}"
+            report = machines.nobody(command)
             with machines.running(f"new-{name}") as operator:
                 yield report, operator.person("app")
 

@@ -1,8 +1,10 @@
 """`keyward backup run --follow` and `keyward backup restore` (docs/operate/continuous-backup.md)."""
 
+import contextlib
 import json
 import os
 import shutil
+import signal
 import types
 
 import pytest
@@ -101,6 +103,14 @@ def test_going_back_undoes_what_the_operator_names(lost):
             pass
 
 
+@contextlib.contextmanager
+def paused(process):
+    process.send_signal(signal.SIGSTOP)
+    os.waitpid(process.pid, os.WUNTRACED)
+    yield
+    process.send_signal(signal.SIGCONT)
+
+
 def flip_bit(part):
     content = bytearray(part.read_bytes())
     content[-700] ^= 1
@@ -149,7 +159,8 @@ def test_a_snapshot_without_its_parts_is_not_taken_for_the_newest(lost, tmp_path
     job, (snapshot,) = lost.site.job, (lost.site.job.store / "snapshots").iterdir()
     node = ["--config", tmp_path / "keyward.toml", "--data", tmp_path / "data", "--address", "127.0.0.1:1"]
     options = ["--recovery-key", lost.site.recovery_key, "--store", job.store, "--dry-run"]
-    assert json.loads(job.call("snapshot", "restore", snapshot, *options, *node).stdout)["NewerSnapshot"]
+    plan = json.loads(job.call("snapshot", "restore", snapshot, *options, *node).stdout)
+    assert plan["HistoriesMerged"] == [snapshot.name] and lost.created in plan["KeysMerged"]
 
 
 def test_two_jobs_cover_for_each_other_and_use_writes_no_part(binary, tmp_path):
@@ -206,15 +217,12 @@ def test_a_part_reveals_old_disks_and_outlives_retention(binary, tmp_path):
         assert "runs on disks that are older" in site.job.fails("run")
         site.job("run", "--keep-snapshots=1")
     (kept,) = (snapshot["Name"] for snapshot in site.job("list")["Snapshots"] if snapshot["Kept"])
-    site.job("fetch", "--name", kept, "--snapshot", "kept")
-    with pytest.raises(AssertionError, match=f"{kept} ends an earlier history"), site.restored("--refuse-losses"):
-        pass
-    with site.restored("--merge kept") as (report, app):
-        assert all(decrypts(app, blob) for blob in blobs) and report["HistoriesNotMerged"] == []
+    with site.restored("--refuse-losses") as (report, app):
+        assert all(decrypts(app, blob) for blob in blobs) and report["HistoriesMerged"] == [kept]
 
 
 def test_a_job_confirms_nothing_into_a_store_that_has_lost_what_came_before(binary, tmp_path):
-    with protected(binary, tmp_path) as site, site.job.following():
+    with protected(binary, tmp_path) as site, site.job.following() as job:
         site.enable_rule()
         blobs, store = [site.encrypt(site.new_key())], site.job.store
         volume = store.rename(tmp_path / "unmounted")
@@ -222,8 +230,9 @@ def test_a_job_confirms_nothing_into_a_store_that_has_lost_what_came_before(bina
         assert "backup" in site.fails("key create") and not site.works("backup status")
         # The volume returns in an earlier state.
         max(volume.glob("changes/*/*")).unlink()
-        shutil.rmtree(store)
-        volume.rename(store)
+        with paused(job):
+            shutil.rmtree(store)
+            volume.rename(store)
         wait_until(lambda: site.works("backup status"))
         blobs.append(site.encrypt(site.new_key()))
     with site.restored() as (_, app):

@@ -135,33 +135,43 @@ def test_the_root_of_a_mounted_disk_is_taken_from_that_disk(site, lost, tmp_path
     assert (sorted(merged["KeysMerged"]), merged["KeysLost"]) == (lost.new_keys, [])
 
 
-def test_the_plan_names_the_losses_that_the_store_reveals(site, lost):
+@pytest.fixture
+def damaged(site, lost, tmp_path):
+    """The store, of whose snapshots only the headers can be read."""
+    store = shutil.copytree(site.data / "store", tmp_path / "store")
+    for file in (store / "snapshots").iterdir():
+        os.truncate(file, file.stat().st_size - 1)
+    return store
+
+
+def test_the_plan_names_the_losses_that_the_store_reveals(site, lost, damaged):
     before = files(site.data)
     command = f"{RESTORE} --dry-run {site.machine('planned')}"
     blind = site.nobody(command)
     assert blind["StoreChecked"].startswith("not checked") and blind["AuditChecked"].startswith("not checked")
     with mock_s3() as s3:
-        store = site.data / "store"
+        store = damaged
         s3.versions = {str(path.relative_to(store)): [path.read_bytes()] for path in store.rglob("*") if path.is_file()}
         reader = site.nobody.person("nobody")
         reader.env = {**site.nobody.env, "AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
-        for location in ["store", f"s3://bucket --s3-endpoint http://127.0.0.1:{s3.server_port}"]:
+        for location in [store, f"s3://bucket --s3-endpoint http://127.0.0.1:{s3.server_port}"]:
             plan = reader(f"{command} --store {location}")
             assert plan["DryRun"] and plan["NewerSnapshot"] == max(os.listdir(store / "snapshots"))
             assert sorted(plan["KeysLost"]) == lost.new_keys
             assert [line.split()[0] for line in plan["KeyMaterialsLost"]] == [lost.rotated]
             for change in [f"DisableKey {lost.disabled}", "AttachUserPolicy", "DeleteUser"]:
                 assert any(change in line for line in plan["RevocationsLost"])
-    table = site.nobody.run(f"{command} --store store")
+    table = site.nobody.run(f"{command} --store {store}")
     assert lost.created in table.stdout and "KEYS ARE LOST" in table.stderr
-    assert "newer snapshot" in site.nobody.fails(f"{command} --store store --refuse-losses", status=FAILED)
-    whole = site.nobody(f"{command} --store store --merge later.snapshot --refuse-losses")
+    assert "cannot be merged" in site.nobody.fails(f"{command} --store {store} --refuse-losses", status=FAILED)
+    whole = site.nobody(f"{command} --store store --refuse-losses")
+    assert sorted(whole["KeysMerged"]) == lost.new_keys and whole["NewerSnapshot"] is None
     assert whole["RevocationsLost"] == [] and whole["AuditChecked"].startswith("1 trail")
     assert files(site.data) == before
 
 
-def test_keys_that_the_store_shows_as_disabled_or_rotated_come_back_disabled(site, lost):
-    restored = site.nobody(f"{RESTORE} --store store {site.machine('informed')}")
+def test_keys_that_the_store_shows_as_disabled_or_rotated_come_back_disabled(site, lost, damaged):
+    restored = site.nobody(f"{RESTORE} --store {damaged} {site.machine('informed')}")
     assert sorted(restored["KeysKeptDisabled"]) == sorted([lost.disabled, lost.rotated])
     with site.running("informed") as operator:
         admin = operator.person("admin")
