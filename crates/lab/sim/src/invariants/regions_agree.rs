@@ -6,7 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_model::{KeyId, KeyMaterialId, KeyState, PrincipalArn, Region};
-use keyward_state::{ForeignPrincipal, Key, OutsideAuthority, ReplicationState, State};
+use keyward_state::{
+    DisableCount, ForeignPrincipal, HistoryId, Key, OutsideAuthority, ReplicationState, State,
+};
 
 use super::versions::link_differences;
 use crate::regions::Regions;
@@ -90,11 +92,18 @@ fn keys(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     keys.iter().filter_map(of_key).collect()
 }
 
+/// A Region keeps a count of zero for a disabling that the home Region has lost together with its lift.
+/// That decides like no count: only sums of totals matter, and totals above their lifts.
+fn drop_zeros(counts: &mut BTreeMap<HistoryId, DisableCount>) {
+    counts.retain(|_, count| *count != DisableCount::default());
+}
+
 /// Returns the external authorities on which Regions disagree.
 fn authorities(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let known = |state: &State| -> Vec<OutsideAuthority> {
         let mut all: Vec<_> =
             state.feed_after(0).filter_map(|fed| State::replicated_authority(&fed)).collect();
+        all.iter_mut().for_each(|row| drop_zeros(&mut row.removal_counts));
         all.sort_by_key(|row| (row.fingerprint, row.home_id));
         all
     };
@@ -112,7 +121,11 @@ fn principals(states: &[(&Region, Arc<State>)]) -> Vec<String> {
         let reported = state.feed_after(0).filter_map(|fed| state.replicated_principal(&fed));
         // What a Region knows of these depends on the version of its link.
         let reported = reported.filter(|row| row.principal.arn != holder_of(&row.home));
-        reported.map(|row| ((row.principal.arn.clone(), row.home_id), row)).collect()
+        let by_id = reported.map(|mut row| {
+            drop_zeros(&mut row.principal.disable_counts);
+            ((row.principal.arn.clone(), row.home_id), row)
+        });
+        by_id.collect()
     };
     let all: Vec<_> = states.iter().map(|(region, state)| (region, known(state))).collect();
     let ids: BTreeSet<&PrincipalId> = all.iter().flat_map(|(_, known)| known.keys()).collect();
