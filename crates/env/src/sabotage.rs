@@ -167,6 +167,8 @@ bugs! {
     // Quotas.
     /// A node gets a quota share before the nodes that have to release it have confirmed that.
     SharesRaisedFirst "shares-raised-first"
+    /// A node whose lease has ended gives the tokens of its share to the next leader.
+    LapsedTokensReturned "lapsed-tokens-returned"
     /// The token bucket of a restarted node is full.
     RestartedBucketFull "restarted-bucket-full"
     /// A node requests more tokens of a small rate than calls wait for, and lets the rest expire.

@@ -79,6 +79,8 @@ pub enum Scene {
     SlowDisk,
     /// A node must release a part of a quota, but does not receive the request.
     UnreachableHolder,
+    /// A new leader takes a share from a node whose lease has ended.
+    LapsedShare,
     /// After heavy load, a caller stays below its quota, but sends its calls in bunches.
     BelowQuota,
     /// The leader dies under a quota, and its successor has to be elected twice.
@@ -143,7 +145,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 48] = [
+    pub const ALL: [Self; 49] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -157,6 +159,7 @@ impl Scene {
         Self::StaleDisk,
         Self::SlowDisk,
         Self::UnreachableHolder,
+        Self::LapsedShare,
         Self::BelowQuota,
         Self::SecondElection,
         Self::LateGrant,
@@ -211,6 +214,7 @@ impl Scene {
             Self::StaleDisk => "stale-disk",
             Self::SlowDisk => "slow-disk",
             Self::UnreachableHolder => "unreachable-holder",
+            Self::LapsedShare => "lapsed-share",
             Self::BelowQuota => "below-quota",
             Self::SecondElection => "second-election",
             Self::LateGrant => "late-grant",
@@ -275,7 +279,7 @@ impl Scene {
             Self::UnreachableHolder => {
                 Plan { quota_settings: Some(QuotaSettings::for_scene()), ..plan }
             }
-            Self::BelowQuota | Self::SecondElection => {
+            Self::BelowQuota | Self::SecondElection | Self::LapsedShare => {
                 Plan { quota_settings: Some(QuotaSettings::with_whole_bursts()), ..plan }
             }
             Self::MissedDeletion => Plan {
@@ -342,6 +346,7 @@ impl Scene {
             (Self::UnreachableHolder, Some(quota_callers)) => {
                 context.an_unreachable_holder(quota_callers).await
             }
+            (Self::LapsedShare, Some(quota_callers)) => context.a_lapsed_share(quota_callers).await,
             (Self::BelowQuota, Some(quota_callers)) => {
                 quota_callers.must_not_be_throttled(&mut context.rng).await;
                 Some(())
@@ -349,7 +354,13 @@ impl Scene {
             (Self::SecondElection, Some(quota_callers)) => {
                 context.a_second_election(quota_callers).await
             }
-            (Self::UnreachableHolder | Self::BelowQuota | Self::SecondElection, None)
+            (
+                Self::UnreachableHolder
+                | Self::LapsedShare
+                | Self::BelowQuota
+                | Self::SecondElection,
+                None,
+            )
             | (Self::Regions(_), _) => None,
         };
         if reached.is_none() {

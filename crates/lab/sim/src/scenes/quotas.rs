@@ -46,6 +46,27 @@ impl SceneContext {
         Some(())
     }
 
+    /// A follower holds the whole burst, and loses its lease. Another node gets that burst anew, spends
+    /// it, and then leads. The follower still responds, but its tokens must not be spent too.
+    pub(super) async fn a_lapsed_share(&mut self, quota_callers: &Arc<QuotaCallers>) -> Option<()> {
+        let leader = self.leader().await?;
+        let (holder, other) = self.others(leader)?;
+        quota_callers.offer_shared(&[holder], FULL_RATE_AFTER).await;
+        self.block_connections(holder, leader);
+        self.block_connections(holder, other);
+        sleep(2 * LEASE_TIME).await;
+        quota_callers.offer_shared(&[other], FULL_RATE_AFTER).await;
+        self.transfer_leadership(leader, other);
+        // Twice as many calls can spend a second burst in time.
+        let (this, world) = (Arc::clone(quota_callers), &self.sim.cluster.world);
+        let more_calls = world
+            .spawn_in(HARNESS, async move { this.offer_shared(&[other], 2 * LEASE_TIME).await });
+        quota_callers.offer_shared(&[other], 2 * LEASE_TIME).await;
+        let _ = more_calls.await;
+        self.heal();
+        Some(())
+    }
+
     /// The leader dies, and its successor loses the other node for a moment. The leader after that
     /// cannot tell from the log that the first one holds no lease. Callers must still get their
     /// quota at once.

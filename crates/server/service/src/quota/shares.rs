@@ -322,7 +322,13 @@ impl<E: Env> Quotas<E> {
                     Some(bucket) => bucket.reduce_share((leader, number), *max, epoch, now),
                     None => (Share::NONE, 0),
                 };
-                QuotaResponse::Reduced(limits.iter().map(reduce).collect())
+                // The epoch rises only with the next lease, but other nodes may have got this node's
+                // tokens since the last one ended.
+                let has_tokens = self.host.node.still_serving() || on(Bug::LapsedTokensReturned);
+                let reduced = limits.iter().map(reduce);
+                let reduced =
+                    reduced.map(|(share, tokens)| (share, if has_tokens { tokens } else { 0 }));
+                QuotaResponse::Reduced(reduced.collect())
             }
             QuotaRequest::ReportStats => QuotaResponse::Stats(self.stats(now)),
             QuotaRequest::ReportHolders { leader, .. } => {
