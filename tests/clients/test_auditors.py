@@ -76,7 +76,9 @@ def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(b
         operator(f"policy attach KeywardAuditor {auditor.user}")
         operator(f"principal create {auditor.arn}-second --kind operator --out {tmp_path}/second")
         operator("approval require Destruction")
-        assert "approval id" in operator.fails(f"policy create MarkedName {tmp_path}/policy.json --account {OTHER_ACCOUNT}")
+        assert "approval id" in operator.fails(
+            f"policy create MarkedName {tmp_path}/policy.json --account {OTHER_ACCOUNT}"
+        )
         seen = events(auditor)
     assert "CreatePolicy" in [event["eventName"] for event in seen] and "Marked" not in json.dumps(seen)
 

@@ -157,7 +157,10 @@ def in_bucket(store):
     """Yields a bucket with the objects of a store, and the variables that read it."""
     with mock_s3() as s3:
         s3.versions = {str(path.relative_to(store)): [path.read_bytes()] for path in store.rglob("*") if path.is_file()}
-        env = {"KEYWARD_BACKUP_STORE": "s3://bucket", "KEYWARD_BACKUP_S3_ENDPOINT": f"http://127.0.0.1:{s3.server_port}"}
+        env = {
+            "KEYWARD_BACKUP_STORE": "s3://bucket",
+            "KEYWARD_BACKUP_S3_ENDPOINT": f"http://127.0.0.1:{s3.server_port}",
+        }
         yield s3, env | {"AWS_ACCESS_KEY_ID": "id", "AWS_SECRET_ACCESS_KEY": "secret"}
 
 

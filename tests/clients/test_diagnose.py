@@ -140,5 +140,7 @@ def test_a_root_in_a_plain_file_beside_stronger_ones_is_a_problem(binary, tmp_pa
         repair = (ROOT / "docs/operate/lost-machines.md").read_text().split("## One node")[1].split("```")[1]
         env = regions.env[REGION] | {"PATH": f"{os.path.dirname(binary)}:{os.environ['PATH']}"}
         script = "prepare() { echo prepared; exit 1; }" + repair.removeprefix("sh")
-        result = subprocess.run(["bash", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=False)
+        result = subprocess.run(
+            ["bash", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=False
+        )
         assert (result.returncode, result.stdout) == (1, "") and "a root in a plain file" in result.stderr

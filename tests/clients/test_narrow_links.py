@@ -140,7 +140,9 @@ def test_an_auditor_of_the_other_region_learns_nothing_of_keys_that_are_out_of_r
     env = here | {"KEYWARD_CERT": f"{files}.pem", "KEYWARD_KEY": f"{files}.key", "KEYWARD_OUTPUT": "json"}
 
     def read():
-        result = subprocess.run([regions.binary, "audit", command], env=env, capture_output=True, text=True, check=False)
+        result = subprocess.run(
+            [regions.binary, "audit", command], env=env, capture_output=True, text=True, check=False
+        )
         return result.stdout + result.stderr
 
     wait_until(lambda: mark in read())
