@@ -36,6 +36,8 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 /// A command with less time can fail in a healthy Region.
 const FAIR_TIMEOUT: Duration = Duration::from_secs(1);
 
+const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
+
 fn no_change() -> KmsError {
     KmsError::new(
         ErrorCode::DependencyTimeoutException,
@@ -77,6 +79,18 @@ impl<E: Env> Host<E> {
 
     pub(crate) fn remaining(&self, deadline: Duration) -> Duration {
         deadline.saturating_sub(self.node.env().boot_now())
+    }
+
+    /// Waits until the state has the history that `cluster recover` has begun on this node, if any.
+    pub(crate) async fn until_recovered(&self, deadline: Duration) -> Result<(), KmsError> {
+        while self.node.is_recovering() {
+            if self.remaining(deadline).is_zero() {
+                let why = "the Region has not recorded its recovery yet: try again";
+                return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
+            }
+            self.env().sleep(RECOVERY_POLL_INTERVAL).await;
+        }
+        Ok(())
     }
 
     pub(crate) fn step_deadline(&self) -> Duration {

@@ -22,8 +22,6 @@ use crate::links::RegionLinks;
 
 /// How long a member may take to show that it runs.
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often a replacement that is about to begin checks whether a recovery is recorded.
-const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The pause before linked Regions are asked again whether they have the new peer bundle.
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -61,13 +59,7 @@ impl<E: Env> Secrets<E> {
     pub async fn replace(&self, call: OperatorCall, number: u64) -> Result<(), KmsError> {
         call.state.version().require(RegionVersion::HISTORIES, "replacing the secrets")?;
         // The replacement belongs to the history that a recovery begins, without the lost nodes.
-        while self.host.node.is_recovering() {
-            if self.host.remaining(call.deadline).is_zero() {
-                let why = "the Region has not recorded its recovery yet: try again";
-                return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
-            }
-            self.host.env().sleep(POLL_INTERVAL).await;
-        }
+        self.host.until_recovered(call.deadline).await?;
         // The new domain key would wait for such a node, while the Region has no recovery key.
         for member in self.host.node.members() {
             if self.host.node.status_of(&member, MEMBER_TIMEOUT).await.is_none() {

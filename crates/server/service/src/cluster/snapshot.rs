@@ -61,6 +61,8 @@ impl<E: Env> Cluster<E> {
     /// # Errors
     /// Fails if the node is already taking a snapshot, or if a key is unavailable.
     pub async fn begin_snapshot(&self, call: OperatorCall) -> Result<SnapshotJob<E>, KmsError> {
+        // A store would take an earlier snapshot for one of the history that the recovery has left.
+        self.host.until_recovered(call.deadline).await?;
         let state = call.state;
         let guard = SnapshotGuard::acquire(&self.taking_snapshot)?;
         let (sealing, audit) = (self.prepare_sealing(&state).await?, self.audit_ends().await);
