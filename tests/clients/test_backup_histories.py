@@ -274,6 +274,7 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     page = (ROOT / "docs/operate/continuous-backup.md").read_text()
     restore = page.split("## If the Region and its store differ")[1].split("keyward backup restore")[1].split("&&")[0]
     survivor.stop()
+    assert "has another history" in recover(region, "--store", job.store, status=1).stderr
     before = (survivor.directory / "data").rename(survivor.directory / "before")
     for path, own in [("/var/backups/keyward/eu-west-1", job.store), ("/var/lib/keyward.before-merge", before)]:
         restore = restore.replace(path, str(own))

@@ -49,6 +49,10 @@ impl RecoverWithStore {
             ))
             .next("remove that cause, or omit --store"));
         }
+        let restore_both = format!(
+            "restore both instead: move this node's data directory aside, and run `keyward backup \
+             restore --from {location} --merge THAT_DIRECTORY`"
+        );
         // The journal forgets its oldest entries.
         let is_forgotten = survivor.passed().first().is_some_and(|it| position.number < it.number);
         if !is_forgotten && !survivor.passed().contains(position) {
@@ -58,12 +62,21 @@ impl RecoverWithStore {
                 position.number,
                 state.journal().head().number
             ))
-            .next(format!(
-                "restore both instead: move this node's data directory aside, and run `keyward backup \
-                 restore --from {location} --merge THAT_DIRECTORY`"
-            )));
+            .next(restore_both));
         }
-        errln!("This node has all changes that {url} has of its history.");
+        let is_known = |at: &_| state.includes(*at) || survivor.passed().contains(at);
+        let mut others = lineage.ends.iter().filter(|end| end.history != history);
+        if let Some(end) =
+            others.find(|end| !end.positions.is_empty() && !end.positions.iter().any(is_known))
+        {
+            return Err(Failure::new(format!(
+                "{url} has another history that this node has not merged, so nothing was changed: it \
+                 ends with {}",
+                end.snapshot.name()
+            ))
+            .next(restore_both));
+        }
+        errln!("This node has all changes that {url} has.");
         Ok(self.recover)
     }
 }
