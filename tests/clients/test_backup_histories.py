@@ -270,6 +270,10 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
         result = region.admin.run(check, status=1)
         assert "lacks keys or revocations" in result.stdout + result.stderr
 
+    assert "still lacks keys or revocations" in region.admin.run(f"backup adopt {job.store}").stderr
+    job("run")
+    region.admin.run("backup status", status=1)
+
     # The remedy of the manual.
     page = (ROOT / "docs/operate/continuous-backup.md").read_text()
     restore = page.split("## If the Region and its store differ")[1].split("keyward backup restore")[1].split("&&")[0]

@@ -2,7 +2,7 @@
 
 use clap::Subcommand;
 use keyward_proto::v1;
-use keyward_terminal::output::{date, print_done, print_fields};
+use keyward_terminal::output::{date, errln, print_done, print_fields};
 use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::json;
 
@@ -42,7 +42,20 @@ pub async fn set(connect: &ConnectArgs, command: RuleCommand) -> Result<(), Fail
 
 pub async fn adopt(connect: &ConnectArgs, store: &str) -> Result<(), Failure> {
     let store = store.trim_end_matches('/').to_owned();
-    connect.operator()?.call(v1::AdoptStoreRequest { store: store.clone() }).await?;
+    let client = connect.operator()?;
+    let unmerged = async || {
+        let status = client.call(v1::GetBackupStatusRequest {}).await;
+        status.map(|it| it.unmerged_snapshots).unwrap_or_default()
+    };
+    let before = unmerged().await;
+    client.call(v1::AdoptStoreRequest { store: store.clone() }).await?;
+    let after = unmerged().await;
+    for snapshot in before.iter().filter(|it| !after.contains(it)) {
+        errln!(
+            "warning: the Region still lacks keys or revocations of {snapshot}, but no check says so \
+             until a job's next run there. Unless you give them up, {HOW_TO_MERGE}"
+        );
+    }
     print_done(
         connect.output,
         &format!("{store} counts as a new store from its job's next run on"),
