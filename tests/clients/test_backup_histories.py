@@ -93,6 +93,8 @@ def test_the_output_begins_with_the_verdict_and_has_no_empty_field(revoked):
     table = plan(revoked.site, "backup", "restore", KEYWARD_OUTPUT="table")
     assert table.startswith("Complete: the backup rule was on")
     assert "Lost " not in table and "are missing" not in table
+    back = plan(revoked.site, "backup", "restore", "--at", revoked.early, KEYWARD_OUTPUT="table")
+    assert "The Region goes back to 20" in back.splitlines()[0] and "goes back to" not in table
     (snapshot, _) = sorted((revoked.site.job.store / "snapshots").iterdir())
     assert plan(revoked.site, "snapshot", "restore", snapshot, KEYWARD_OUTPUT="table").startswith("Complete up to 20")
 

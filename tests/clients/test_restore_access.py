@@ -118,4 +118,4 @@ def test_a_restore_ends_sessions_and_seals_and_warns(lost):
     lost.kept(f"key encrypt {lost.key}")
     assert all(works(dev, one) for one in lost.revoked_keys)
     assert column(dev("oidc-provider list")["OpenIDConnectProviderList"], "Arn") == list(lost.providers.values())
-    assert "are not known here" in restored["Warnings"][0] and "(the backup" in restored["Warnings"][0]
+    assert "are not known here" in restored["Warnings"][0] and "end of the backup" in restored["Warnings"][0]

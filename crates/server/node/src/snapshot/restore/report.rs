@@ -51,7 +51,9 @@ impl Report<'_> {
             Format::Json if self.args.dry_run => self.print_json(Vec::new()),
             Format::Json => {}
             Format::Table => {
-                outln!("{}\n", self.verdict());
+                let back = self.args.later.newest.as_ref().map(|_| self.as_of());
+                let goes_back = back.map(|time| format!(" The Region goes back to {time}."));
+                outln!("{}{}\n", self.verdict(), goes_back.unwrap_or_default());
                 print_fields(self.format, &without_empty(self.plan_fields()));
                 for warning in warnings(self.args, self.store, self.plan) {
                     errln!("\nwarning: {warning}");
@@ -94,6 +96,11 @@ impl Report<'_> {
         print_fields(Format::Json, &[verdict, self.plan_fields(), result, rest].concat());
     }
 
+    /// Returns the time of the state that is restored.
+    fn as_of(&self) -> String {
+        format_time(self.plan.header.region_time_ms.min(self.plan.result.date().0))
+    }
+
     fn plan_fields(&self) -> Fields {
         let Plan { header, backup, result, ended, ends, .. } = self.plan;
         let newer_snapshot = ends.unmerged.iter().find(|end| end.is_newest).map(|end| &end.name);
@@ -104,7 +111,7 @@ impl Report<'_> {
             ("Region", json!(header.region)),
             ("RegionId", json!(header.region_id)),
             ("Rehearsal", json!(self.args.rehearsal)),
-            ("AsOf", json!(format_time(header.region_time_ms.min(result.date().0)))),
+            ("AsOf", json!(self.as_of())),
             ("Reached", json!(format_time(header.taken_ms))),
             ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
             ("NewerSnapshot", json!(newer_snapshot)),

@@ -112,12 +112,12 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
             }
         }
         None if has_gaps => "later parts are lost",
-        None => "the backup; --merge names nothing as new as it",
+        None => "the end of the backup",
     };
     let unknown = format!(
         "Revocations after {} ({source}) are not known here. Certificates, principals, access keys, \
-         grants, policies and keys that were revoked or disabled since then work again. Repeat the \
-         changes in RevocationsLost, and look for others in the audit trail.",
+         grants, policies and keys that were revoked or disabled since then work again. Repeat any \
+         that are listed as RevocationsLost, and look for others in the audit trail.",
         format_time(known_until.unwrap_or(result.date()).0)
     );
     let tombstones = format!(
