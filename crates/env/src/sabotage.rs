@@ -261,6 +261,14 @@ bugs! {
     LaterMaterialIgnored "later-material-ignored"
     /// Key material encrypts before a backup job has stored it.
     UsedBeforeStored "used-before-stored"
+    /// A restore takes for merged whatever one of its sources has merged.
+    MergesInherited "merges-inherited"
+    /// A Region does not report the ends of its store that it lacks.
+    UnmergedEndUnnoticed "unmerged-end-unnoticed"
+    /// A restore merges only the newest history of its store.
+    OnlyNewestEnd "only-newest-end"
+    /// A job confirms key material into a store that has lost its backups.
+    EmptyStoreAccepted "empty-store-accepted"
     /// A restored copy confirms key material in place of the real Region.
     CopyConfirmsMaterial "copy-confirms-material"
     /// A change of an IAM entity after a return replaces a lost restriction unnoticed.

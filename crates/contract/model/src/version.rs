@@ -42,7 +42,7 @@ impl RegionVersion {
     pub const IAM_REVIEWS: Self = Self(16);
     /// Added approvals that cover the secrets of their request.
     pub const APPROVED_SECRETS: Self = Self(17);
-    /// Added what the Region knows of its backup stores.
+    /// Added the lineage, and what the Region knows of its backup stores.
     pub const STORE_RECORDS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;

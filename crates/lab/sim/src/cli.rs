@@ -23,6 +23,7 @@ Examples:
   keyward-sim --upgrade --seeds 0..50              50 seeds with nodes of mixed versions
   keyward-sim --restores --seeds 0..50             50 seeds that return Regions to older state
   keyward-sim --backups --seeds 0..50              50 seeds that restore from a continuous backup
+  keyward-sim --histories --seeds 0..50            50 seeds that fill a store with many histories
   keyward-sim --founding --seeds 0..10000          peers that found a Region by themselves
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
@@ -76,6 +77,9 @@ struct Arguments {
     /// Simulates a backup job and a store that fail, and then the loss of all machines.
     #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "restores", "scene", "growing", "faults", "without", "shrink"])]
     backups: bool,
+    /// Simulates an operator who restores a store to chosen times, and recovers from lagging nodes.
+    #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "restores", "backups", "scene", "growing", "faults"])]
+    histories: bool,
     /// Plays one scene, without other faults.
     #[arg(long, value_name = "NAME", value_parser = parse_scene, conflicts_with_all = ["regions", "growing", "faults", "without", "shrink"])]
     scene: Option<Scene>,
@@ -241,6 +245,7 @@ pub fn main() -> ExitCode {
         founding: arguments.founding,
         restores: arguments.restores,
         backups: arguments.backups,
+        histories: arguments.histories,
         scene: arguments.scene,
         limits: Some(Limits::new(faults, arguments.jobs)),
     };
@@ -333,6 +338,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     if options.restores {
         command += " --restores";
     }
+    if options.histories {
+        command += " --histories";
+    }
     if options.backups {
         command += " --backups";
     }
@@ -354,7 +362,7 @@ fn report(outcome: &Outcome, options: &Options, bug: Option<Bug>) {
         say!("  {violation}");
     }
     // The operator's steps are few, and usually explain the failure.
-    if options.restores {
+    if options.restores || options.histories {
         report_faults(outcome);
     }
 }

@@ -70,6 +70,8 @@ pub struct Options {
     pub restores: bool,
     /// Simulates a continuous backup, and a restore from it.
     pub backups: bool,
+    /// Whether an operator restores from a store again and again.
+    pub histories: bool,
     /// Plays one scene, without other faults.
     pub scene: Option<Scene>,
     /// The limits of the run. The default fits `faults`, in a process with few other runs.
@@ -104,6 +106,9 @@ pub struct Outcome {
 pub fn run(seed: u64, options: &Options) -> Outcome {
     if options.founding {
         return crate::founding::run(seed);
+    }
+    if options.histories {
+        return regions::restores::histories::run(seed, options);
     }
     if options.backups {
         return regions::restores::disaster::run(seed, options);

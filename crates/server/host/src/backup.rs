@@ -1,35 +1,35 @@
 //! `keyward backup`: copies snapshots and audit trails to a store, and reads them back
 //! (`docs/decisions/0027-scheduled-backups.md`).
 //!
-//! * `layout.rs` and `parts.rs`: the names of the objects. `manifest.rs`: what a store knows besides.
+//! * `layout.rs`, `parts.rs` and `labels.rs`: the names of the objects. `manifest.rs`: what a store knows besides.
+//! * `catalog.rs` orders the snapshots by their lineage. `earlier.rs` is for those that have none.
 //! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`,
 //!   `comparison.rs` and `retention.rs`. `follow.rs` stores the changes between two runs.
-//! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, `verify.rs` verifies,
-//!   and `restore.rs` restores. They need no Region.
-//! * `lineage.rs` finds the end of each history, and `sources.rs` gives them to every restore.
-//! * `survivor.rs`: compares a node with a store, before a recovery.
-//! * `rehearse.rs`: restores a snapshot, and uses its keys.
+//! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, and `verify.rs` verifies.
+//! * `restore.rs` takes any sources to the planner, with the ends that `sources.rs` finds. `survivor.rs` does
+//!   that for a recovery, and `rehearse.rs` for a test.
 //! * `rule.rs`: the backup rule, and what is in no backup.
 
+mod catalog;
 mod chain;
 mod chain_ends;
 mod comparison;
 mod contents;
+mod earlier;
 mod follow;
+mod labels;
 mod layout;
-mod lineage;
 mod manifest;
 mod parts;
 mod record;
-mod redating;
 mod rehearse;
-mod restore;
+pub(crate) mod restore;
 mod retention;
 mod rule;
 mod run;
 mod signed_heads;
 mod snapshots;
-pub(crate) mod sources;
+mod sources;
 pub(crate) mod survivor;
 mod trails;
 mod verify;
@@ -68,7 +68,7 @@ The exit status is 0 only if everything was stored. If a node is down, the rest 
   keyward backup fetch --from /mnt/backups/eu-west-1 --snapshot newest.snapshot
   keyward backup fetch --from /mnt/backups/eu-west-1 --audit trails && keyward audit query --directory trails/node-1")]
     Fetch(contents::FetchArgs),
-    /// Prove that the newest snapshot restores, and that every key in it works. Touches no Region
+    /// Prove that a store restores, and that every key in it works. Touches no Region
     #[command(after_help = "Examples:
   keyward backup rehearse --from /mnt/backups/eu-west-1 --config /etc/keyward/keyward.toml --max-age 2h
   keyward backup rehearse --from /mnt/backups/eu-west-1 --recovery-key recovery.key
@@ -76,12 +76,12 @@ The exit status is 0 only if everything was stored. If a node is down, the rest 
 The command restores a copy in memory, starts it on loopback, uses every key material, and removes the copy.
 The exit status is 0 only if no material failed, and at least one passed if the snapshot has keys.")]
     Rehearse(Box<rehearse::RehearseArgs>),
-    /// Restore a Region from a store: its newest state, or that of a chosen time. This machine becomes
-    /// its first node
+    /// Restore a Region from stores, snapshots and data directories. This machine becomes its first node
     #[command(after_help = "Examples:
   keyward backup restore --from /mnt/backups/eu-west-1 --recovery-key recovery.key --address kms-1:7100
   keyward backup restore --from /mnt/backups/eu-west-1 --recovery-key recovery.key --address kms-1:7100 \\
       --at 2026-11-25T12:00:00Z --undo KEY --dry-run
+  keyward backup restore --from /mnt/backups/eu-west-1 --from /var/lib/keyward.lost      on a lost node's machine
 
 Compare `Reached` in the output with when the Region last worked: nothing else shows that a store lacks its end.")]
     Restore(Box<restore::RestoreFromStore>),

@@ -9,7 +9,7 @@ use keyward_commands::cluster_health::{
 use keyward_commands::upgrade::{UpgradeCommand, Versions, upgrade};
 use keyward_node::{
     ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverOperatorArgs, ResumeArgs,
-    claim, init, invite, join, prepare, readdress, recover, recover_operator, resume,
+    claim, init, invite, join, prepare, readdress, recover_operator, resume,
 };
 use keyward_proto::v1;
 use keyward_terminal::output::{
@@ -156,7 +156,7 @@ pub async fn cluster(
         ClusterCommand::Init(args) => init(args, format).await?,
         ClusterCommand::Prepare(args) => prepare(&args, format)?,
         ClusterCommand::Claim(args) => claim(args, connect, format).await?,
-        ClusterCommand::Recover(args) => recover(args.checked(connect).await?, format).await?,
+        ClusterCommand::Recover(args) => Box::pin(args.run(connect, format)).await?,
         ClusterCommand::Resume(args) => resume(args, format).await?,
         ClusterCommand::Readdress(args) => readdress(args, format).await?,
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,

@@ -8,7 +8,7 @@ use keyward_object_store::S3Options;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
-use crate::backup::sources;
+use crate::backup::restore::{Restore, Wanted};
 
 /// The commands of `keyward snapshot`.
 #[derive(Subcommand)]
@@ -16,7 +16,7 @@ pub enum SnapshotCommand {
     #[command(flatten)]
     File(SnapshotFileCommand),
     /// Restore a Region from a snapshot after all of its nodes were lost. This machine becomes its
-    /// first node. Shows first what is lost, returns or stays closed
+    /// first node. This is `keyward backup restore --from FILE`
     #[command(after_help = "Examples:
   keyward snapshot restore eu-west-1.snapshot --recovery-key recovery.key --address kms-1:7100
   keyward snapshot restore /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml \\
@@ -59,11 +59,8 @@ async fn restore(
     mut args: RestoreWithStore,
 ) -> Result<(), Failure> {
     args.restore.file = args.file;
-    let Some(location) = &args.store else {
-        return keyward_node::restore(connect, format, &args.restore, None).await;
-    };
-    let store = crate::backup::open(connect, location, &args.s3)?;
-    let (downloads, base) = (sources::download_directory()?, args.restore.header()?);
-    let contents = sources::read(&store, (&base, None), downloads.path()).await?;
-    keyward_node::restore(connect, format, &args.restore, Some(&contents)).await
+    let stores = args.store.iter().map(|location| crate::backup::open(connect, location, &args.s3));
+    let stores = stores.collect::<Result<_, _>>()?;
+    let restore = Restore { args: args.restore, stores, wanted: Wanted::default() };
+    restore.run(connect, Some(format), &std::env::temp_dir()).await.map(drop)
 }

@@ -80,6 +80,9 @@ pub use roots::{AwsKmsOptions, TpmOptions, record_of_roots};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
-pub use snapshot::{LaterBackup, RestoreArgs, StoreContents, StoredEnd, restore};
+pub use snapshot::{
+    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, data_directory,
+    restore,
+};
 pub use snapshot::{NodeRootsArgs, SnapshotFileCommand, snapshot, verify_signer};
 pub use stop::shutdown_signal;

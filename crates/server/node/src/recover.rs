@@ -1,6 +1,7 @@
 //! `keyward cluster recover`: continues a Region with a single member, after its majority was lost.
 
 use std::collections::BTreeSet;
+use std::path::PathBuf;
 
 use clap::Args;
 use keyward_audit::Value;
@@ -26,6 +27,13 @@ pub struct RecoverArgs {
 }
 
 impl RecoverArgs {
+    /// Makes the checks of [`recover`]. If it would go on, returns the survivor's configuration file and
+    /// its data directory.
+    pub async fn confirmed(&self, format: Format) -> Result<Option<(PathBuf, PathBuf)>, Failure> {
+        let confirmed = confirm(self, format, false).await?;
+        Ok(confirmed.map(|(node, _)| (self.node.config.clone(), node.config.node.data)))
+    }
+
     /// Reads the state and the log of the survivor.
     pub async fn read_survivor(&self) -> Result<RestoreSource, Failure> {
         let config = Config::load(&self.node.config, &Overrides::default());
@@ -43,8 +51,13 @@ impl RecoverArgs {
     }
 }
 
-/// Shows what would be lost. Recovers the Region only if `--lost` names every other node.
-pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
+/// Returns the stopped node, if `--lost` names every other one. Without `--lost`, it only shows what would
+/// be lost. `summary` says whether it shows that in any case.
+async fn confirm(
+    args: &RecoverArgs,
+    format: Format,
+    summary: bool,
+) -> Result<Option<(StoppedNode, String)>, Failure> {
     let node = StoppedNode::open(&args.node.config).await?;
     node.check_lost_majority()?;
     let (me, found) = (node.id, &node.found);
@@ -58,7 +71,9 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
     }
     let others: BTreeSet<NodeId> =
         found.members.keys().copied().filter(|node| *node != me).collect();
-    print_summary(format, me, found, &others);
+    if summary || args.lost.is_empty() {
+        print_summary(format, me, found, &others);
+    }
     let named: BTreeSet<NodeId> = args.lost.iter().copied().collect();
     let expected = others.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     if named.is_empty() {
@@ -67,7 +82,7 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
              --config {} --lost {expected}",
             args.node.config.display()
         );
-        return Ok(());
+        return Ok(None);
     }
     if named != others {
         return Err(Failure::usage(
@@ -75,6 +90,13 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
         )
         .next(format!("--lost {expected}")));
     }
+    Ok(Some((node, expected)))
+}
+
+/// Shows what would be lost. Recovers the Region only if `--lost` names every other node.
+pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
+    let Some((node, expected)) = confirm(&args, format, true).await? else { return Ok(()) };
+    let (me, found) = (node.id, &node.found);
     let mut history = [0; 16];
     RealEnv.entropy().fill(&mut history);
     let last = i64::try_from(found.last.0).unwrap_or(i64::MAX);

@@ -352,13 +352,7 @@ mod tests {
     #[test]
     fn fuzz_node_messages() {
         let command = Command::AdvanceClock { milliseconds: 5 };
-        let envelope = Box::new(Envelope {
-            id: [1; 16],
-            time: Timestamp(7),
-            command,
-            call: None,
-            author: None,
-        });
+        let envelope = Box::new(Envelope::new([1; 16], Timestamp(7), command));
         let leader = LeaderId { term: 3, node_id: 1 };
         let samples = [
             PeerRequest::<RealEnv>::Propose { envelope, timeout_ms: 100 },

@@ -554,6 +554,16 @@ impl<E: Env> Node<E> {
         }
     }
 
+    /// Marks a command with this process and its term. Disks that are older than others lead to
+    /// another mark, since they need a start.
+    fn as_writer(&self, mut envelope: Envelope) -> Proposal {
+        if self.writable_version() >= keyward_model::RegionVersion::STORE_RECORDS {
+            let term = self.leases.leader_term().map_or(0, |leader| leader.term);
+            envelope.writer = self.disk_counter_at_start().boot.wrapping_add(term);
+        }
+        Proposal(Arc::new(envelope))
+    }
+
     /// Proposes a command as the leader: sets its time, commits and applies it, and fences it.
     async fn propose_here(
         &self,
@@ -592,7 +602,7 @@ impl<E: Env> Node<E> {
                         | Command::SetAccessKeyActive { .. }
                         | Command::DeleteAccessKey { .. }
                 ));
-        let write = self.raft.client_write(Proposal(Arc::new(envelope)));
+        let write = self.raft.client_write(self.as_writer(envelope));
         let written = match self.env.timeout(timeout, write).await {
             None => return Err(ProposeError::Unknown),
             Some(Ok(written)) => written,

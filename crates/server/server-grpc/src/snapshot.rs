@@ -200,6 +200,7 @@ impl SnapshotService for SnapshotServiceHandler {
                 has_lost_backups: compared.has_lost_backups,
                 unmerged_snapshots: compared.unmerged,
                 has_noted_history: compared.has_noted_history,
+                began_history: compared.began_history,
             })
         };
         self.operator.serve(&request, vec![("store", r.store.clone())], report).await
@@ -289,9 +290,22 @@ fn stored_history(given: &v1::StoredHistory) -> Result<StoredHistory, KmsError> 
     let mut history = [0; 16];
     hex::decode_to_slice(&given.history, &mut history)
         .map_err(|_| KmsError::validation("History must have 32 hexadecimal digits"))?;
-    let ends = given.ends.iter().map(|it| JournalPosition { number: it.number, mark: it.mark });
-    let (snapshot, snapshot_number) = (given.snapshot.clone(), given.snapshot_number);
-    Ok(StoredHistory { history, snapshot, snapshot_number, ends: ends.collect() })
+    let (end, former_end) = match given.ends[..] {
+        [end] => (end, None),
+        [end, former] => (end, Some(position("Ends", Some(former))?)),
+        _ => return Err(KmsError::validation("each history must have one or two Ends")),
+    };
+    Ok(StoredHistory {
+        snapshot: given.snapshot.clone(),
+        snapshot_number: given.snapshot_number,
+        end: keyward_state::Place {
+            history,
+            position: position("Ends", Some(end))?,
+            stretch: given.stretch,
+        },
+        former_end,
+        rank: given.rank,
+    })
 }
 
 fn position(field: &str, given: Option<v1::JournalPosition>) -> Result<JournalPosition, KmsError> {

@@ -53,6 +53,8 @@ pub struct Cluster<E: Env> {
     eraser: std::sync::OnceLock<retirement::Eraser>,
     is_erased: std::sync::atomic::AtomicBool,
     taking_snapshot: Arc<AtomicBool>,
+    /// Whether a job's report has made this node begin a history.
+    has_begun_history: AtomicBool,
     /// When this node started, by its own clock, as a stamp.
     started: Timestamp,
 }
@@ -79,6 +81,7 @@ impl<E: Env> Cluster<E> {
             eraser: std::sync::OnceLock::new(),
             is_erased: false.into(),
             taking_snapshot: Arc::default(),
+            has_begun_history: false.into(),
             started: Timestamp(state.stamp_at(now).0 - state.clock_offset_ms),
         })
     }

@@ -156,7 +156,7 @@ impl<E: Env> Host<E> {
         let authorship = authorship.filter(|_| !command.is_preliminary());
         let events = CommandEvent::of(&command);
         // The leader sets the time.
-        let envelope = Envelope { id, time: Timestamp(0), command, call, author };
+        let envelope = Envelope { call, author, ..Envelope::new(id, Timestamp(0), command) };
         let left = deadline.saturating_sub(self.node.env().boot_now());
         let proposed = self.node.propose(envelope, left).await;
         if proposed.is_ok() || left >= FAIR_TIMEOUT {

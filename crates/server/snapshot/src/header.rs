@@ -1,11 +1,12 @@
 //! The header of a snapshot, which is not encrypted.
 
 use keyward_hsm::{RootCopy, RootId, SealedDomainKey, SealedToken};
-use keyward_model::{DomainKeyId, NodeId, Region};
+use keyward_model::{DomainKeyId, NodeId, Region, RegionVersion};
 use keyward_state::JournalPosition;
 use keyward_state::codec::SCHEMA;
 use serde::{Deserialize, Serialize};
 
+use crate::catalog::Standing;
 use crate::error::SnapshotError;
 use crate::recovery::Recovery;
 
@@ -31,8 +32,11 @@ pub struct Header {
     pub node: NodeId,
     /// The version of Keyward that wrote the snapshot.
     pub version: String,
-    /// The highest schema of the rows, which is the Region's version.
+    /// The Region's version, but at most 17. The jobs of 0.19.0 store no file that has a later one here.
     pub schema: u8,
+    /// The Region's version, if that is later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub later_schema: Option<u8>,
     /// Number of keys in the snapshot.
     pub keys: u64,
     /// Number of deleted keys.
@@ -54,12 +58,24 @@ pub struct Header {
     /// The place in the Region's journal. This and the next fields exist from Region version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRange>,
+    /// The place in the Region's lineage, from Region version 18 on.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub lineage: Option<Branch>,
     /// The certificates (DER) of the Region's authority, and then of its former ones. Empty in a part.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub authorities: Vec<String>,
     /// The last committed head of each member's audit chain.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub audit_heads: Vec<SignedHead>,
+}
+
+/// What a file says of the [`keyward_state::StateLineage`] of its state.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Branch {
+    /// The rank of its history.
+    pub rank: u64,
+    /// The stretch of its last change.
+    pub stretch: u64,
 }
 
 /// The changes in a part. A snapshot has the empty range at its position.
@@ -138,7 +154,7 @@ fn decode_id(field: &str, text: &str) -> Result<[u8; 16], SnapshotError> {
 }
 
 impl Header {
-    /// Parses a header. Returns an error if the snapshot's rows have another schema.
+    /// Parses a header. Only whoever reads the rows must know their schema.
     pub(crate) fn parse(json: &[u8]) -> Result<Self, SnapshotError> {
         // Checks the schema first, since the header of a later version may have other fields.
         #[derive(Deserialize)]
@@ -158,8 +174,39 @@ impl Header {
         }
         let header: Self = serde_json::from_slice(json).map_err(wrong)?;
         header.region_id()?;
+        decode_id("history", &header.history)?;
         header.domain_key()?;
         Ok(header)
+    }
+
+    /// Returns the Region's version, which is the highest schema of the rows.
+    #[must_use]
+    pub fn region_version(&self) -> RegionVersion {
+        RegionVersion::new(self.later_schema.unwrap_or(self.schema))
+    }
+
+    /// Sets the Region's version.
+    pub fn set_region_version(&mut self, version: RegionVersion) {
+        self.schema = version.min(RegionVersion::APPROVED_SECRETS).number();
+        self.later_schema = Some(version.number()).filter(|number| *number > self.schema);
+    }
+
+    /// Fails unless this build can read the rows.
+    pub(crate) fn check_schema(&self) -> Result<(), SnapshotError> {
+        match self.region_version().number() {
+            ..=SCHEMA => Ok(()),
+            found => {
+                Err(SnapshotError::NewerSchema { found, known: SCHEMA, by: self.version.clone() })
+            }
+        }
+    }
+
+    /// Returns where the file stands.
+    #[must_use]
+    pub fn standing(&self) -> Standing {
+        // `parse` has checked the id.
+        let history = decode_id("history", &self.history).unwrap_or_default();
+        Standing { history, applied: self.applied, position: self.position(), branch: self.lineage }
     }
 
     /// Sets the sealed file key, and the domain key that it is sealed under.

@@ -24,7 +24,7 @@
 //! `KEYWARD ENCLOSED`, its length (4), and its bytes. [`Reader`] then shows the state after the last part.
 //! The snapshot's header names the authority that must have signed them, so its signature covers all.
 //!
-//! Where to start: [`Writer`], [`Reader`].
+//! Where to start: [`Writer`], [`Reader`]. [`Catalog`] orders the snapshots of a store.
 //!
 //! **Invariants:**
 //! * This crate uses no clock and no network.
@@ -32,6 +32,7 @@
 //!   are checked against a limit before memory is allocated for them.
 //! * Key material is sealed in the file, as it is in the state.
 
+mod catalog;
 mod error;
 mod header;
 mod part;
@@ -43,8 +44,9 @@ mod signature;
 mod tests;
 mod writer;
 
+pub use catalog::{Catalog, Listed, Standing};
 pub use error::SnapshotError;
-pub use header::{AuditPosition, Header, JournalRange, NodeRoot, SealedCopy, SignedHead};
+pub use header::{AuditPosition, Branch, Header, JournalRange, NodeRoot, SealedCopy, SignedHead};
 pub use part::Part;
 pub use reader::{ReadOutcome, Reader};
 pub use recovery::Recovery;

@@ -12,7 +12,7 @@ use crate::header::{Header, decode_hex};
 use crate::reader::Reader;
 use crate::rows::RowControl;
 use crate::signature::Trailer;
-use crate::{ENCLOSED_MAGIC, PART_BYTES_MAX};
+use crate::{ENCLOSED_MAGIC, PART_BYTES_MAX, PART_MAGIC};
 
 /// The rows that parts have changed. An empty value stands for a removed row.
 pub(crate) type Overlay = BTreeMap<Table, BTreeMap<Vec<u8>, Vec<u8>>>;
@@ -74,6 +74,12 @@ impl Part {
 }
 
 impl Header {
+    /// Reads the header from the first bytes of a snapshot or a part. Nothing has verified it.
+    pub fn read(start: &[u8]) -> Result<Self, SnapshotError> {
+        let open = if start.starts_with(PART_MAGIC) { Reader::open_part } else { Reader::open };
+        open(start).map(|reader| reader.header().clone())
+    }
+
     /// Makes this header of a snapshot describe the state after the next part. Fails, and changes
     /// nothing, unless the part continues that state and the snapshot's authority has signed it.
     pub fn advance(&mut self, part: &Part) -> Result<(), SnapshotError> {
@@ -103,6 +109,7 @@ impl Header {
             (later.applied, later.keys, later.deleted_keys);
         (self.region_time_ms, self.taken_ms) = (later.region_time_ms, later.taken_ms);
         self.journal.clone_from(&later.journal);
+        self.lineage = later.lineage;
         Ok(())
     }
 }

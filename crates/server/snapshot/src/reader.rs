@@ -203,6 +203,7 @@ impl<R: Read> Reader<R> {
         opener: FileOpener,
         visit: VisitRows<'_, E>,
     ) -> Result<ReadOutcome, E> {
+        self.header.check_schema()?;
         if !self.parts.is_empty() {
             return Err(SnapshotError::Rows("the parts were not opened".into()).into());
         }

@@ -63,6 +63,8 @@ fn header(domain_key: &SealedDomainKey, file_key: &keyward_hsm::SealedToken) -> 
         node: 2,
         version: "0.1.0".into(),
         schema: SCHEMA,
+        later_schema: None,
+        lineage: None,
         keys: 3,
         deleted_keys: 0,
         audit: vec![AuditPosition { node: 1, next_sequence: Some(9) }],
@@ -279,6 +281,11 @@ async fn snapshots_of_later_versions_are_rejected() {
     let error = read(&newer, &newer.file).expect_err("rejected");
     let SnapshotError::NewerSchema { found, known, by } = error else { panic!("{error}") };
     assert_eq!((found, known, by.as_str()), (SCHEMA + 1, SCHEMA, "0.1.0"));
+    // A job reads only the header, and so also stores the snapshots of later versions.
+    let later = keyward_model::RegionVersion::new(SCHEMA + 1);
+    let newer = snapshot_by(hsm(b"ours"), |header| header.set_region_version(later)).await;
+    assert_eq!(Header::read(&newer.file).expect("a header").schema, 17);
+    assert!(matches!(read(&newer, &newer.file), Err(SnapshotError::NewerSchema { .. })));
     let mut snapshot = snapshot().await;
     snapshot.file[16] = FORMAT + 1;
     let error = read(&snapshot, &snapshot.file).expect_err("rejected");

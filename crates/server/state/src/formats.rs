@@ -133,6 +133,7 @@ fn formats() -> Formats {
     f.since(13);
     written(f, "meta/fault_rules", |tx, row| tx.put_fault_rules(row));
     f.since(18);
+    written(f, "meta/lineage", |tx, row| tx.put_lineage(row));
     written(f, "meta/backup_stores", |tx, row| tx.put_store_records(row));
     formats
 }

@@ -5,7 +5,9 @@ use std::io;
 use keyward_model::{RegionVersion, Timestamp};
 use keyward_sealed::SealedDomainKey;
 
+use crate::backups::META_LINEAGE;
 use crate::backups::journal::Journal;
+use crate::backups::lineage::StateLineage;
 use crate::cluster::recovery_key::RecoveryKey;
 use crate::cluster::rows::{DomainKey, RegionFacts, Root};
 use crate::cluster::{META_HISTORY, META_RECOVERY_KEY, META_REGION, META_TIME};
@@ -37,6 +39,8 @@ pub struct RegionSummary {
     pub recovery_key: Option<RecoveryKey>,
     /// The end of the journal.
     pub journal: Journal,
+    /// Absent before Region version 18.
+    pub lineage: Option<StateLineage>,
 }
 
 fn count(rows: &dyn StoreSnapshot, table: Table) -> io::Result<u64> {
@@ -115,6 +119,7 @@ impl RegionSummary {
                 .map(|bytes| row(Table::Meta, &bytes))
                 .transpose()?,
             journal,
+            lineage: meta(META_LINEAGE)?.map(|bytes| row(Table::Meta, &bytes)).transpose()?,
         }))
     }
 }

@@ -12,7 +12,7 @@ use keyward_terminal::Failure;
 use rustix::fs::{FlockOperation, flock};
 use tempfile::NamedTempFile;
 
-use crate::{Existing, Object, Visit, already_exists, file_failure};
+use crate::{Object, Visit, file_failure};
 
 const LOCK: &str = ".keyward-lock";
 const LOCK_POLL: Duration = Duration::from_millis(100);
@@ -147,20 +147,11 @@ impl Directory {
         let mut draft =
             NamedTempFile::with_prefix_in(UNLOCKED_DRAFT, &self.root).map_err(failed())?;
         draft.write_all(bytes).map_err(failed())?;
-        self.put(name, draft, Existing::Replace)
+        self.put(name, draft)
     }
 
-    /// With [`Existing::Keep`], the caller holds the lock.
-    pub(crate) fn put(
-        &self,
-        name: &str,
-        draft: NamedTempFile,
-        existing: Existing,
-    ) -> Result<(), Failure> {
+    pub(crate) fn put(&self, name: &str, draft: NamedTempFile) -> Result<(), Failure> {
         let path = self.path(name);
-        if existing == Existing::Keep && path.exists() {
-            return Err(already_exists(&path.display().to_string()));
-        }
         let store = || {
             for (end, _) in name.match_indices('/') {
                 create_directory(&self.path(&name[..end]))?;

@@ -2,6 +2,7 @@
 //!
 //! **Invariants:**
 //! * An object appears whole or not at all, and is durable once the call has returned.
+//! * No object gets another content.
 //! * The only address that this crate calls is the endpoint that it was given.
 //!
 //! # Files
@@ -31,8 +32,6 @@ pub use s3::options::S3Options;
 
 /// S3's error for an object that must be restored from an archive before it can be read.
 const ARCHIVED: &str = "InvalidObjectState";
-/// The code of every other failure with the status 403, for which stores have many names.
-const FORBIDDEN: &str = "Forbidden";
 
 /// An object in a listing.
 #[derive(Clone, Debug)]
@@ -43,15 +42,6 @@ pub struct Object {
     pub bytes: u64,
     /// When it was written, by the store's clock.
     pub modified: Timestamp,
-}
-
-/// What happens to an object that has the name of a new one.
-#[derive(Clone, Copy, PartialEq, Eq)]
-pub enum Existing {
-    /// It stays, and the call fails.
-    Keep,
-    /// It is replaced.
-    Replace,
 }
 
 /// Whether a store was searched for objects behind delete markers.
@@ -221,39 +211,25 @@ impl Store {
         }
     }
 
-    /// Stores a draft as an object.
-    pub fn put_draft<'a>(
-        &'a self,
-        name: &'a str,
-        draft: NamedTempFile,
-        existing: Existing,
-    ) -> Call<'a, ()> {
+    /// Stores a draft as an object. Fails if that exists.
+    pub fn put_draft<'a>(&'a self, name: &'a str, draft: NamedTempFile) -> Call<'a, ()> {
         Box::pin(async move {
             match &self.0 {
-                Backend::Directory(directory) => directory.put(name, draft, existing),
-                Backend::Bucket(bucket) => bucket.put(name, &draft, existing).await,
+                Backend::Directory(directory) if directory.path(name).exists() => {
+                    Err(already_exists(&self.url(name)))
+                }
+                Backend::Directory(directory) => directory.put(name, draft),
+                Backend::Bucket(bucket) => bucket.put(name, &draft).await,
             }
         })
     }
 
-    /// Stores an object.
-    pub fn put<'a>(&'a self, name: &'a str, bytes: &'a [u8], existing: Existing) -> Call<'a, ()> {
+    /// Stores an object. Fails if it exists.
+    pub fn put<'a>(&'a self, name: &'a str, bytes: &'a [u8]) -> Call<'a, ()> {
         Box::pin(async move {
             let mut draft = self.draft()?;
             draft.write_all(bytes).map_err(file_failure("write", draft.path()))?;
-            self.put_draft(name, draft, existing).await
-        })
-    }
-
-    /// Stores an object in place of an existing one. Returns false if the store forbids replacing it.
-    pub fn replace<'a>(&'a self, name: &'a str, bytes: &'a [u8]) -> Call<'a, bool> {
-        Box::pin(async move {
-            match self.put(name, bytes, Existing::Replace).await {
-                Err(failure) if failure.code() == Some(FORBIDDEN) && self.has(name).await? => {
-                    Ok(false)
-                }
-                stored => stored.map(|()| true),
-            }
+            self.put_draft(name, draft).await
         })
     }
 
@@ -261,7 +237,7 @@ impl Store {
     pub fn add<'a>(&'a self, name: &'a str, bytes: &'a [u8]) -> Call<'a, ()> {
         match &self.0 {
             Backend::Directory(directory) => Box::pin(async move { directory.add(name, bytes) }),
-            Backend::Bucket(_) => self.put(name, bytes, Existing::Keep),
+            Backend::Bucket(_) => self.put(name, bytes),
         }
     }
 

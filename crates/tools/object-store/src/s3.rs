@@ -15,7 +15,7 @@ use tempfile::NamedTempFile;
 
 use self::http::{Endpoint, Error, Request, Sink, Upload};
 use self::options::S3Options;
-use crate::{ARCHIVED, Existing, FORBIDDEN, already_exists, file_failure};
+use crate::{ARCHIVED, already_exists, file_failure};
 
 /// The largest object that S3 takes in one request.
 const OBJECT_BYTES_MAX: u64 = 5 << 30;
@@ -82,13 +82,7 @@ impl Bucket {
         let (url, endpoint) = (self.url(name), &self.endpoint.url);
         let failure = Failure::new(format!("cannot {action} {url} at {endpoint}: {error}"));
         let failure = failure.next(error.hint());
-        if error.is_code(ARCHIVED) {
-            failure.with_code(ARCHIVED)
-        } else if error.is_status(403) {
-            failure.with_code(FORBIDDEN)
-        } else {
-            failure
-        }
+        if error.is_code(ARCHIVED) { failure.with_code(ARCHIVED) } else { failure }
     }
 
     pub(crate) fn check_writable(&self) -> Result<(), Failure> {
@@ -134,19 +128,14 @@ impl Bucket {
         read.map(drop).map_err(|error| self.failure("read", name, &error))
     }
 
-    pub(crate) async fn put(
-        &self,
-        name: &str,
-        draft: &NamedTempFile,
-        existing: Existing,
-    ) -> Result<(), Failure> {
+    pub(crate) async fn put(&self, name: &str, draft: &NamedTempFile) -> Result<(), Failure> {
         let upload = Upload::of(draft.as_file()).map_err(file_failure("read", draft.path()))?;
         if upload.bytes > OBJECT_BYTES_MAX {
             let why = format!("{} has {} bytes, more than 5 GiB", self.url(name), upload.bytes);
             return Err(Failure::new(why).next("back up to a directory, and copy that"));
         }
         let mut request = self.request(Method::PUT, name);
-        (request.upload, request.if_new) = (Some(&upload), existing == Existing::Keep);
+        (request.upload, request.if_new) = (Some(&upload), true);
         request.headers = &self.encryption;
         let mut sent = self.endpoint.send(&request, Sink::Memory(PAGE_BYTES_MAX)).await;
         if request.if_new && sent.as_ref().is_err_and(Error::is_not_implemented) {

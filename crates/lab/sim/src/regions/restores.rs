@@ -5,8 +5,10 @@
 //! image was taken. The three Regions have one machine each.
 
 mod backup_job;
+mod backup_store;
 mod callers;
 pub mod disaster;
+pub mod histories;
 mod oracle;
 mod returns;
 

@@ -59,13 +59,7 @@ impl SceneContext {
                 let (key, description) =
                     (KeyId::from_random([0; 16]), "d".repeat(BACKLOG.1.into()));
                 let command = Command::SetDescription { key, description };
-                let envelope = Envelope {
-                    id: [number; 16],
-                    time: Timestamp(0),
-                    command,
-                    call: None,
-                    author: None,
-                };
+                let envelope = Envelope::new([number; 16], Timestamp(0), command);
                 drop(running.kms.node().propose(envelope, super::STEP_TIMEOUT).await.ok()?);
             }
             Some(())

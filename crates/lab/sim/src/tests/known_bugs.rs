@@ -40,6 +40,8 @@ struct Case {
     restores: bool,
     /// Whether the bug needs a continuous backup.
     backups: bool,
+    /// Whether the bug needs a store with several histories.
+    histories: bool,
     /// How long faults are injected, if the seed does not decide it.
     faults: Option<Duration>,
     /// The scene that the bug needs.
@@ -57,6 +59,7 @@ const fn case(bug: Bug, violation: &'static str) -> Case {
         founding: false,
         restores: false,
         backups: false,
+        histories: false,
         faults: None,
         scene: None,
     }
@@ -90,6 +93,10 @@ const fn restores(bug: Bug, violation: &'static str) -> Case {
     Case { restores: true, ..case(bug, violation) }
 }
 
+const fn histories(bug: Bug, violation: &'static str) -> Case {
+    Case { histories: true, ..case(bug, violation) }
+}
+
 const fn staged(bug: Bug, scene: Scene, violation: &'static str) -> Case {
     Case { scene: Some(scene), ..case(bug, violation) }
 }
@@ -108,6 +115,7 @@ impl Case {
             founding: self.founding,
             restores: self.restores,
             backups: self.backups,
+            histories: self.histories,
             faults: self.faults,
             scene: self.scene,
             ..Options::default()
@@ -204,6 +212,10 @@ const FOUND: &[Case] = &[
     restores(Bug::CopyConfirmsMaterial, "A MATERIAL ENCRYPTS TOO EARLY"),
     restores(Bug::LostRestrictionOverwritten, "A DENIED CALLER IS ADMITTED"),
     Case { backups: true, ..case(Bug::UsedBeforeStored, "USED BEFORE IT WAS STORED") },
+    histories(Bug::MergesInherited, "A DISABLED CALLER IS ADMITTED"),
+    histories(Bug::UnmergedEndUnnoticed, "A LOSS IS NOT REPORTED"),
+    histories(Bug::OnlyNewestEnd, "A KEY IS LOST"),
+    histories(Bug::EmptyStoreAccepted, "A KEY IS LOST"),
     regions(Bug::DeletionNotReported, "REGIONS DIFFER"),
     regions(Bug::PageSkips, "REGIONS DIFFER"),
     regions(Bug::EarlyAcknowledgement, "A MATERIAL ENCRYPTS TOO EARLY"),

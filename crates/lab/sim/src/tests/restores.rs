@@ -34,3 +34,21 @@ fn every_ciphertext_decrypts_after_a_restore_from_a_continuous_backup() {
     assert!(sum.rotated > SEEDS && sum.decrypted_elsewhere > SEEDS, "{sum:?}");
     assert_eq!(run(7, &options), run(7, &options));
 }
+
+#[test]
+fn a_store_keeps_the_keys_and_revocations_of_all_its_histories() {
+    let options = Options { histories: true, ..Options::default() };
+    let mut sum = Counters::default();
+    for seed in 0..SEEDS / 2 {
+        let outcome = run(seed, &options);
+        assert!(
+            outcome.violations.is_empty(),
+            "--histories --seed {seed}: {:?}",
+            outcome.violations
+        );
+        sum.add(&outcome.counters);
+    }
+    let happened = [sum.old_copies, sum.rotated, sum.principals_disabled, sum.decrypted_elsewhere];
+    assert!(happened.iter().all(|count| *count > SEEDS / 2), "{sum:?}");
+    assert_eq!(run(7, &options), run(7, &options));
+}

@@ -7,11 +7,12 @@ use std::path::Path;
 use futures_util::{StreamExt, stream};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
-use keyward_object_store::{HiddenScan, Store, file_failure, is_archived};
+use keyward_object_store::{HiddenScan, Store, file_failure};
 use keyward_snapshot::Header;
 use keyward_terminal::output::errln;
 use keyward_terminal::{AtomicFile, Failure};
 
+use super::catalog::{Snapshot, StoreCatalog};
 use super::contents::nothing_in;
 use super::layout::{self, StoredSnapshot};
 use super::parts::{self, StoredPart};
@@ -41,10 +42,12 @@ pub enum Gaps {
 /// A downloaded snapshot, and the parts that should continue it.
 pub struct Chain<'a> {
     store: &'a Store,
-    pub snapshot: StoredSnapshot,
+    pub snapshot: &'a Snapshot,
     pub header: Header,
     file: File,
     parts: Vec<StoredPart>,
+    /// A part of a later history, which has no snapshot.
+    orphan: Option<&'a StoredPart>,
 }
 
 /// How far parts have continued a snapshot.
@@ -60,7 +63,7 @@ pub struct Joined {
 impl<'a> Chain<'a> {
     /// Downloads the snapshot to the disk of `target`, which must not exist.
     pub async fn find(
-        store: &'a Store,
+        (store, catalog): (&'a Store, &'a StoreCatalog),
         choice: Choice<'_>,
         target: &Path,
     ) -> Result<Self, Failure> {
@@ -73,54 +76,54 @@ impl<'a> Chain<'a> {
                 .next("correct it, or omit it for the newest state"));
         }
         let is_in_time = |taken_ms| choice.at.is_none_or(|at| taken_ms <= at.0);
-        let mut listed = layout::snapshots(store).await?;
-        listed.retain(|snapshot| is_in_time(snapshot.taken_ms));
+        let snapshot = choose(store, catalog, choice);
         if choice.name.is_none() {
-            let last = listed.last().map(|it| it.taken_ms);
+            let last = snapshot.as_ref().ok().map(|it| it.taken_ms);
             let is_newer = |it: StoredSnapshot| is_in_time(it.taken_ms) && Some(it.taken_ms) > last;
             check_hidden(store, layout::SNAPSHOTS, |it| {
                 StoredSnapshot::parse(it).is_some_and(is_newer)
             })
             .await?;
         }
-        let snapshot = choose(store, &listed, choice).await?;
+        let snapshot = snapshot?;
+        let stored = &snapshot.object;
         let directory = target.parent().filter(|it| *it != Path::new("")).unwrap_or(Path::new("."));
         let file = tempfile::tempfile_in(directory).map_err(file_failure("write", target))?;
-        store.download(&snapshot.object.name, &file).await?;
+        store.download(&stored.object.name, &file).await?;
         // An older snapshot loses changes, so only a person may choose one.
         let checked =
-            snapshots::check(&file).and_then(|(it, _)| snapshot.check_name(&it).map(|()| it));
+            snapshots::check(&file).and_then(|(it, _)| stored.check_name(&it).map(|()| it));
         let header = checked.map_err(|failure| {
-            failure.about(store.url(&snapshot.object.name)).next(
+            failure.about(store.url(&stored.object.name)).next(
                 "`keyward backup verify` shows which snapshots are intact: choose one with --name, or for a \
                  restore with --snapshot-name",
             )
         })?;
-        if choice.name.is_none() {
-            super::redating::check(store, &listed, &header).await?;
-        }
-        let is_wanted = |part: &StoredPart| {
-            is_in_time(part.taken_ms)
-                && (part.follows(&header) || choice.name.is_none() && part.is_later_than(&header))
-        };
-        let mut parts = parts::select(store, is_wanted).await?;
-        check_hidden(store, parts::CHANGES, |it| {
-            StoredPart::parse(it).is_some_and(|it| is_wanted(&it))
+        let history = header.standing().history;
+        // What follows the next snapshot is later than `at`.
+        let next = choice.at.and(catalog.successor(snapshot)).filter(|it| !is_in_time(it.taken_ms));
+        let last = next.map_or(u64::MAX, Snapshot::number);
+        let is_wanted = |part: &StoredPart| part.follows(&header) && part.end.number <= last;
+        let mut parts = parts::select(store, Some(&history), is_wanted).await?;
+        // An earlier part with a later time was made while the clocks were ahead.
+        parts.truncate(parts.iter().rposition(|it| is_in_time(it.taken_ms)).map_or(0, |at| at + 1));
+        check_hidden(store, &parts::folder(Some(&history)), |it| {
+            StoredPart::parse(it).is_some_and(|it| is_wanted(&it) && is_in_time(it.taken_ms))
         })
         .await?;
-        if choice.name.is_some()
-            && let Some((end, next)) = restart_after(&header, &parts, &listed)
+        if let Some((count, next)) = restart_after(&header, &parts, catalog)
             // Otherwise only the later parts have their keys, and a person must decide about the gap.
             && snapshots::read(store, next).await?.is_ok()
         {
-            parts.retain(|part| part.end.number <= end);
-            errln!(
-                "warning: the changes of {} end before {}, which continues them",
-                snapshot.name(),
-                next.name()
-            );
+            parts.truncate(count);
+            let (own, next) = (stored.name(), next.name());
+            errln!("warning: the changes of {own} end before {next}, which continues them");
         }
-        Ok(Self { store, snapshot, header, file, parts })
+        let orphan = match (choice.name, choice.at) {
+            (None, None) => catalog.later_orphan(store).await,
+            _ => None,
+        };
+        Ok(Self { store, snapshot, header, file, parts, orphan })
     }
 
     /// Writes the file, and returns its header. Fails if it would lack a part.
@@ -144,7 +147,8 @@ impl<'a> Chain<'a> {
     async fn draft(&self, path: &Path, gaps: Gaps) -> Result<(AtomicFile, Joined), Failure> {
         let file = AtomicFile::with_mode(path, 0o600).map_err(file_failure("write", path))?;
         let (mut out, mut snapshot) = (BufWriter::new(file.draft().0), &self.file);
-        let joined = join(self.store, self.header.clone(), &self.parts, gaps, &mut out).await?;
+        let parts = (&self.parts[..], self.orphan);
+        let joined = join(self.store, self.header.clone(), parts, gaps, &mut out).await?;
         let copied = snapshot.rewind().and_then(|()| io::copy(&mut snapshot, &mut out));
         copied.and_then(|_| out.flush()).map_err(file_failure("write", path))?;
         drop(out);
@@ -182,35 +186,31 @@ async fn check_hidden(
     })
 }
 
-async fn choose(
+fn choose<'a>(
     store: &Store,
-    listed: &[StoredSnapshot],
+    catalog: &'a StoreCatalog,
     choice: Choice<'_>,
-) -> Result<StoredSnapshot, Failure> {
+) -> Result<&'a Snapshot, Failure> {
     let until =
         choice.at.map_or(String::new(), |at| format!(" from {} or earlier", format_time(at.0)));
     let missing = |name: &str| {
         nothing_in(store, &format!("snapshot{name}{until}"))
             .next("`keyward backup list` has the names and times")
     };
-    let last = match (choice.name, listed.last()) {
-        (Some(name), _) => {
-            return listed
-                .iter()
-                .find(|one| one.name() == name)
-                .cloned()
-                .ok_or_else(|| missing(&format!(" {name}")));
+    let last = match (choice.name, choice.at) {
+        (Some(name), at) => {
+            let named = catalog.snapshots().iter().find(|it| it.object.name() == name);
+            let named = named.filter(|it| at.is_none_or(|at| it.taken_ms <= at.0));
+            return named.ok_or_else(|| missing(&format!(" {name}")));
         }
-        (None, None) if choice.at.is_some() => return Err(missing("")),
-        (None, None) => return Err(nothing_in(store, "snapshot")),
-        (None, Some(last)) => last,
+        (None, Some(at)) => return catalog.order.at(at.0).ok_or_else(|| missing("")),
+        (None, None) => catalog.snapshots().last().ok_or_else(|| nothing_in(store, "snapshot"))?,
     };
-    // A snapshot from the future would hide every one that was taken after it.
     let now_ms = RealEnv.wall_now_ms();
-    if last.taken_ms > now_ms + CLOCK_SKEW_MAX_MS {
+    if catalog.order.is_guessed() && last.taken_ms > now_ms + CLOCK_SKEW_MAX_MS {
         return Err(Failure::new(format!(
             "{} is dated after this machine's clock ({}), so it may not be the newest snapshot",
-            last.name(),
+            last.object.name(),
             format_time(now_ms)
         ))
         .next(
@@ -218,38 +218,30 @@ async fn choose(
              (for a restore, --snapshot-name)",
         ));
     }
-    let [.., earlier, _] = listed else { return Ok(last.clone()) };
-    match snapshots::has_overtaken(store, earlier, last).await {
-        Ok(true) => Ok(earlier.clone()),
-        // If it has further changes, a restore reports it as an end that is not merged.
-        Err(failure) if !is_archived(&failure) => Err(failure),
-        Ok(false) | Err(_) => Ok(last.clone()),
-    }
+    Ok(last)
 }
 
 /// A job that starts again begins with a snapshot, and stores no part for the changes before it. Returns
-/// the last change that the parts reach before such a snapshot, and the snapshot.
+/// the number of parts before such a snapshot, and the snapshot.
 fn restart_after<'a>(
     header: &Header,
     parts: &[StoredPart],
-    listed: &'a [StoredSnapshot],
-) -> Option<(u64, &'a StoredSnapshot)> {
-    let (mut number, mut taken_ms) = (header.position().map_or(0, |it| it.number), header.taken_ms);
-    for part in parts.iter().filter(|part| part.follows(header)) {
-        if part.after <= number {
-            (number, taken_ms) = (part.end.number, part.taken_ms);
-        }
-    }
-    let next = parts.iter().find(|part| part.follows(header) && part.end.number > number)?;
-    let between = listed.iter().find(|it| (taken_ms + 1..=next.taken_ms).contains(&it.taken_ms))?;
-    Some((number, between))
+    catalog: &'a StoreCatalog,
+) -> Option<(usize, &'a StoredSnapshot)> {
+    let standing = header.standing();
+    let count = parts::connected(standing.number(), parts);
+    let reached = parts[..count].last().map_or(standing.number(), |part| part.end.number);
+    let gap = reached + 1..parts.get(count)?.end.number;
+    let mut history = catalog.order.of_history(&standing.history).iter();
+    history.find(|it| gap.contains(&it.number())).map(|between| (count, &between.object))
 }
 
 /// Checks the parts, which are sorted by their last change, and writes those that continue `header`.
+/// `orphan` is a part of a later history without a snapshot.
 pub async fn join(
     store: &Store,
     mut header: Header,
-    parts: &[StoredPart],
+    (parts, orphan): (&[StoredPart], Option<&StoredPart>),
     gaps: Gaps,
     out: &mut impl Write,
 ) -> Result<Joined, Failure> {
@@ -277,7 +269,7 @@ pub async fn join(
                 .push((stored, format!("{} cannot be used: {why}", store.url(&stored.name)))),
         }
     }
-    let gap = parts.iter().find(|part| part.is_later_than(&header)).map(|part| {
+    let gap = parts.iter().find(|part| part.follows(&header)).or(orphan).map(|part| {
         let (url, first) = (store.url(&part.name), reached(&header) + 1);
         let why = match unusable.iter().find(|(it, _)| it.name == part.name) {
             _ if !part.follows(&header) => {
@@ -294,6 +286,6 @@ pub async fn join(
             format_time(header.taken_ms)
         )
     });
-    let replaced = unusable.into_iter().filter(|(part, _)| !part.is_later_than(&header));
+    let replaced = unusable.into_iter().filter(|(part, _)| !part.follows(&header));
     Ok(Joined { replaced: replaced.map(|(_, why)| why).collect(), header, gap })
 }

@@ -5,7 +5,8 @@ use keyward_object_store::Store;
 use keyward_snapshot::Header;
 use keyward_terminal::Failure;
 
-use super::layout::{self, StoredSnapshot};
+use super::catalog::{StoreCatalog, Trust};
+use super::layout::StoredSnapshot;
 use super::{parts, snapshots};
 
 /// The first and the last of the objects that restore a state.
@@ -26,26 +27,22 @@ impl ChainEnds {
         if !found.contains(&false) {
             return Ok(true);
         }
-        // Retention deletes them too, once there is a later snapshot.
-        let Some(newest) = layout::snapshots(store).await?.pop() else { return Ok(false) };
-        let Ok((header, _)) = snapshots::read(store, &newest).await? else { return Ok(false) };
-        let number = |header: &Header| header.position().map_or(0, |it| it.number);
-        let (mut end, mut last_part) = (number(&header), None);
-        for part in parts::select(store, |part| part.follows(&header)).await? {
-            if part.after <= end {
-                (end, last_part) = (part.end.number, Some(part.name));
-            }
+        if store.local_path("").is_some_and(|root| !root.exists()) {
+            return Ok(false);
         }
-        *self = Self { snapshot: newest.object.name, last_part };
-        Ok(header.history == reached.history && end >= number(reached))
+        // Retention deletes them too, once there is a later snapshot.
+        let (catalog, reached) =
+            (StoreCatalog::read(store, Trust::Labels).await?, reached.standing());
+        let Some(last) = catalog.order.of_history(&reached.history).last() else {
+            return Ok(false);
+        };
+        let Ok((header, _)) = snapshots::read(store, &last.object).await? else { return Ok(false) };
+        let mut parts =
+            parts::select(store, Some(&reached.history), |it| it.follows(&header)).await?;
+        parts.truncate(parts::connected(last.number(), &parts));
+        let end = parts.last().map_or(last.number(), |part| part.end.number);
+        let snapshot = last.object.object.name.clone();
+        *self = Self { snapshot, last_part: parts.pop().map(|part| part.name) };
+        Ok(end >= reached.number())
     }
-}
-
-/// Fails if a store to which this job has written has no snapshot. That may be the bare directory
-/// under a lost mount, so only a person begins again there.
-pub async fn newest_snapshot(store: &Store) -> Result<StoredSnapshot, Failure> {
-    layout::snapshots(store).await?.pop().ok_or_else(|| {
-        Failure::new(format!("{} has lost all its snapshots", store.url("")))
-            .next("mount its volume again. If they are gone for good, restart this job")
-    })
 }

@@ -7,13 +7,12 @@ use keyward_snapshot::Header;
 use keyward_state::RegionVersion;
 use keyward_terminal::Failure;
 
-use super::layout::SNAPSHOTS;
-use super::lineage::Lineage;
+use super::catalog::StoreCatalog;
 use super::manifest::Manifest;
 use super::record::message_of;
+use super::run::Report;
 
-pub const HOW_TO_MERGE: &str =
-    "merge it: see docs/operate/continuous-backup.md#if-the-region-and-its-store-differ";
+pub const HOW_TO_MERGE: &str = "merge it: see docs/operate/restore.md#merge-a-source-afterwards";
 /// Another run may store and report a snapshot between a listing and its report.
 const ATTEMPTS: u32 = 3;
 /// The most histories that a report can have. The newest are reported.
@@ -21,7 +20,7 @@ const HISTORIES_MAX: usize = 256;
 
 /// Returns whether the Region of a snapshot remembers its stores.
 pub fn is_possible(header: &Header) -> bool {
-    RegionVersion::new(header.schema) >= RegionVersion::STORE_RECORDS
+    header.region_version() >= RegionVersion::STORE_RECORDS
 }
 
 pub fn lost_backups(store: &str) -> Failure {
@@ -31,37 +30,47 @@ pub fn lost_backups(store: &str) -> Failure {
         ))
 }
 
-/// Reports the store's histories, and keeps those that the Region lacks from retention. Fails if the
-/// store has lost its backups. Returns whether the Region now knows more than the snapshot `new` does.
+pub fn old_disks(snapshot: &str) -> String {
+    format!(
+        "the Region runs on disks that are older than its last backup, and has begun a new history. \
+         {snapshot} has the keys and revocations since, so {HOW_TO_MERGE}"
+    )
+}
+
+/// Reports the histories of the catalog. Fails if the store has lost its backups. Returns whether the Region
+/// now knows more than the snapshot `new` does.
 pub async fn compare(
     (client, store): (&Client, &Store),
-    new: &Header,
+    (new, catalog): (&Header, &mut StoreCatalog),
     manifest: &mut Manifest,
+    report: &mut Report,
 ) -> Result<bool, Failure> {
-    if !is_possible(new) {
-        return Ok(false);
-    }
     let mut has_noted_history = false;
     for _ in 0..ATTEMPTS {
-        let lineage = Lineage::read(store, &new.region_id, &mut manifest.lineage).await?;
-        let ends = lineage.ends.into_iter().filter(|end| !end.positions.is_empty());
-        let histories = ends.take(HISTORIES_MAX).map(|end| v1::StoredHistory {
-            snapshot: end.snapshot.name().to_owned(),
-            history: end.history,
-            snapshot_number: end.snapshot_number,
-            ends: end.positions.into_iter().map(message_of).collect(),
+        let histories = catalog.ends(store, &new.region_id).await.into_iter().filter_map(|end| {
+            let place = end.place?;
+            Some(v1::StoredHistory {
+                history: hex::encode(place.history),
+                snapshot: end.snapshot.object.name().to_owned(),
+                snapshot_number: end.snapshot.number(),
+                ends: end.places().into_iter().map(|it| message_of(it.position)).collect(),
+                stretch: place.stretch,
+                rank: end.snapshot.rank(),
+            })
         });
-        let request =
-            v1::ReportStoreRequest { store: store.url(""), histories: histories.collect() };
+        let histories = histories.take(HISTORIES_MAX).collect();
+        let request = v1::ReportStoreRequest { store: store.url(""), histories };
         let compared = client.call_with(Retry::Safe, request).await?;
         has_noted_history |= compared.has_noted_history;
+        if compared.began_history {
+            let lacked = compared.unmerged_snapshots.first();
+            report.problems.push(old_disks(lacked.map_or("The store", |name| name)));
+        }
         if !compared.has_lost_backups {
             manifest.unmerged = compared.unmerged_snapshots;
-            manifest
-                .kept
-                .extend(manifest.unmerged.iter().map(|name| format!("{SNAPSHOTS}/{name}")));
             return Ok(has_noted_history);
         }
+        catalog.refresh(store).await?;
     }
     Err(lost_backups(&store.url("")))
 }

@@ -12,8 +12,9 @@ use keyward_terminal::output::{
 use keyward_terminal::{AtomicFile, ConnectArgs, Failure};
 use serde_json::{Value, json};
 
+use super::catalog::{StoreCatalog, Trust};
 use super::chain::{Chain, Choice};
-use super::layout::{self, StoredSnapshot, Trails};
+use super::layout::{self, Trails};
 use super::manifest::Manifest;
 use super::{StoreArgs, format_time, parts};
 
@@ -40,19 +41,19 @@ pub struct FetchArgs {
 /// All that a store has.
 pub struct Contents {
     pub manifest: Option<Manifest>,
-    pub snapshots: Vec<StoredSnapshot>,
+    pub catalog: StoreCatalog,
     pub trails: Trails,
 }
 
 impl Contents {
     /// A damaged manifest is only a warning, because it must not keep anybody from a snapshot.
-    pub async fn read(store: &Store) -> Result<Self, Failure> {
-        let snapshots = layout::snapshots(store).await?;
+    pub async fn read(store: &Store, trust: Trust) -> Result<Self, Failure> {
+        let catalog = StoreCatalog::read(store, trust).await?;
         let manifest =
             Manifest::read(store).await.inspect_err(|failure| errln!("warning: {failure}"));
         let manifest = manifest.unwrap_or(None);
         let trails = layout::trails(store, manifest.as_ref()).await?;
-        Ok(Self { manifest, snapshots, trails })
+        Ok(Self { manifest, catalog, trails })
     }
 }
 
@@ -78,29 +79,29 @@ pub fn print_lists(
 
 pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure> {
     let store = args.open(connect)?;
-    let contents = Contents::read(&store).await?;
-    let mut changes: Vec<(u64, i64)> =
-        contents.snapshots.iter().map(|it| (0, it.taken_ms)).collect();
-    parts::scan(&store, |part| {
-        let earlier = contents.snapshots.partition_point(|it| it.taken_ms <= part.taken_ms);
-        if let Some((count, last_ms)) = changes[..earlier].last_mut() {
-            (*count, *last_ms) = (*count + 1, part.taken_ms.max(*last_ms));
+    let contents = Contents::read(&store, Trust::Labels).await?;
+    let (catalog, kept) = (&contents.catalog, contents.manifest.as_ref().map(|it| &it.kept));
+    // For each snapshot, the number of its parts, and the number and time of the last change.
+    let mut changes: Vec<_> = catalog.snapshots().iter().map(|it| (0, (0, it.taken_ms))).collect();
+    parts::scan(&store, None, |part| {
+        if let Some(at) = catalog.order.index_before(&part.history, part.end.number) {
+            changes[at] = (changes[at].0 + 1, changes[at].1.max((part.end.number, part.taken_ms)));
         }
     })
     .await?;
-    let snapshots = contents.snapshots.iter().zip(changes).map(|(snapshot, (parts, last_ms))| {
+    let newest = catalog.snapshots().iter().rposition(|it| it.standing.is_some());
+    let snapshots = catalog.snapshots().iter().zip(changes).enumerate();
+    let snapshots = snapshots.map(|(at, (snapshot, (parts, (_, last_ms))))| {
+        let stored = &snapshot.object;
+        let is_kept = catalog.is_end(snapshot) && Some(at) != newest
+            || kept.is_some_and(|kept| kept.contains(&stored.object.name));
         vec![
-            json!(snapshot.name()),
+            json!(stored.name()),
             json!(format_time(snapshot.taken_ms)),
-            json!(snapshot.object.bytes),
+            json!(stored.object.bytes),
             json!(parts),
             json!(format_time(last_ms)),
-            json!(
-                contents
-                    .manifest
-                    .as_ref()
-                    .is_some_and(|it| it.kept.contains(&snapshot.object.name))
-            ),
+            json!(is_kept),
         ]
     });
     let trails = contents.trails.iter().map(|(name, files)| {
@@ -125,13 +126,14 @@ pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure
 pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failure> {
     let (store, mut fields) = (args.store.open(connect)?, Vec::new());
     if let Some(path) = &args.snapshot {
-        let chain =
-            Chain::find(&store, Choice { name: args.name.as_deref(), at: args.at }, path).await?;
-        let (header, snapshot) = (chain.write_whole(path).await?, &chain.snapshot);
+        let catalog = StoreCatalog::read(&store, Trust::Headers).await?;
+        let choice = Choice { name: args.name.as_deref(), at: args.at };
+        let chain = Chain::find((&store, &catalog), choice, path).await?;
+        let (header, snapshot) = (chain.write_whole(path).await?, chain.snapshot);
         let taken = format_time(snapshot.taken_ms);
         fields.extend([
             ("File", json!(path)),
-            ("Name", json!(snapshot.name())),
+            ("Name", json!(snapshot.object.name())),
             ("Taken", json!(taken)),
             ("Reached", json!(format_time(header.taken_ms))),
         ]);

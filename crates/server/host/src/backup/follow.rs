@@ -14,11 +14,11 @@ use keyward_terminal::output::{self, errln};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 use tokio::sync::{Notify, watch};
 
-use super::chain_ends::{ChainEnds, newest_snapshot};
-use super::comparison;
+use super::chain_ends::ChainEnds;
 use super::parts::StoredPart;
 use super::record::{confirm, message_of};
 use super::run::{RunArgs, run_once};
+use super::{comparison, earlier};
 use crate::certificates::current_authority;
 
 /// The shortest time between two parts. Each takes two of the 200 calls a second that a job has.
@@ -49,6 +49,8 @@ struct Follower {
     /// `None` until the first check.
     ends: Option<ChainEnds>,
     is_confirmed: bool,
+    /// Whether a part could not be stored. Another job may then be far ahead.
+    is_behind: bool,
     /// The parts since the last early snapshot, and their bytes.
     stored: (u64, usize),
     failed_reads: u32,
@@ -123,12 +125,12 @@ impl Job<'_> {
 
     /// Fails if the store has lost its snapshots, or is down.
     async fn check_store(&self) -> Result<(), Failure> {
-        let found = newest_snapshot(&self.args.open(self.connect)?).await;
+        let found = earlier::check_not_emptied(&self.args.open(self.connect)?).await;
         if found.is_err() {
             let authority = current_authority(&self.connect.operator()?).await?;
             self.args.renew(self.connect, &authority).await?;
         }
-        found.map(drop)
+        found
     }
 
     async fn store_parts(&self) -> Infallible {
@@ -138,6 +140,7 @@ impl Job<'_> {
                 reached,
                 ends: None,
                 is_confirmed: false,
+                is_behind: false,
                 stored: (0, 0),
                 failed_reads: 0,
                 reported: None,
@@ -175,12 +178,18 @@ impl Follower {
                     errln!("warning: a new snapshot replaces a part, because {why}");
                     return Ok(());
                 }
+                // The Region may have started from disks that lack what the other job has stored. A run finds that out.
+                if std::mem::replace(&mut self.is_behind, true)
+                    && reached.lineage != self.reached.lineage
+                {
+                    return Ok(());
+                }
                 let name = StoredPart::object_name(&part)?;
                 store.add(&name, part.bytes()).await?;
                 if !self.check_chain(&store, Some(name)).await? {
                     return Ok(());
                 }
-                (self.reached, self.is_confirmed) = (reached, false);
+                (self.reached, self.is_confirmed, self.is_behind) = (reached, false, false);
                 self.stored = (self.stored.0 + 1, self.stored.1 + part.bytes().len());
             }
             if self.reported.take().is_some() && job.connect.output == output::Format::Table {
@@ -202,7 +211,10 @@ impl Follower {
             Some(ends) => ends,
             none => none.insert(ChainEnds::of_snapshot(&self.reached)?),
         };
-        let is_whole = ends.check(store, &self.reached).await?;
+        // A volume that has come back meanwhile hides the new part.
+        let is_hidden =
+            || next.as_ref().and_then(|it| store.local_path(it)).is_some_and(|it| !it.exists());
+        let is_whole = ends.check(store, &self.reached).await? && !is_hidden();
         if !is_whole {
             errln!("warning: {} has lost changes, so a new snapshot is taken", store.url(""));
         }

@@ -2,8 +2,9 @@
 //!
 //! ```text
 //! manifest.json
-//! manifests/00000000000000000007-1a2b3c4d.json, only if that cannot be replaced
+//! manifests/00000000000000000007-1a2b3c4d.json
 //! snapshots/eu-west-1-20261102T120000.120Z-1a2b3c4d.snapshot
+//! labels/SNAPSHOT.HISTORY-APPLIED-NUMBER-MARK-RANK-STRETCH
 //! changes/HISTORY/00000000000000000042-40-20261102T120003.250Z-MARK-HASH.part
 //! audit/node-1/audit-00000000000000000001.jsonl.gz
 //! ```
@@ -21,7 +22,6 @@ use time::macros::format_description;
 use time::{OffsetDateTime, PlainDateTime};
 
 use super::manifest::Manifest;
-use super::redating::Redated;
 
 pub const SNAPSHOTS: &str = "snapshots";
 const AUDIT: &str = "audit";
@@ -45,9 +45,8 @@ pub fn parse_time_in_name(text: &str) -> Option<i64> {
 #[derive(Clone)]
 pub struct StoredSnapshot {
     pub object: Object,
+    /// The time in its name.
     pub taken_ms: i64,
-    /// Whether that time is not the one in the name.
-    pub is_redated: bool,
     id: String,
 }
 
@@ -65,7 +64,7 @@ impl StoredSnapshot {
         region.parse::<Region>().ok()?;
         let taken_ms = parse_time_in_name(taken)?;
         let id = (id.len() == ID_DIGITS && hex::decode(id).is_ok()).then(|| id.to_owned())?;
-        Some(Self { object, taken_ms, is_redated: false, id })
+        Some(Self { object, taken_ms, id })
     }
 
     /// Returns the name without the folder.
@@ -86,12 +85,10 @@ impl StoredSnapshot {
     }
 }
 
-/// Returns the snapshots, oldest first.
+/// Returns the snapshots, by the times in their names. Their true order is that of the catalog.
 pub async fn snapshots(store: &Store) -> Result<Vec<StoredSnapshot>, Failure> {
     let listed = store.list(SNAPSHOTS).await?.into_iter();
-    let redated = Redated::read(store).await;
-    let mut snapshots: Vec<_> =
-        listed.filter_map(StoredSnapshot::parse).map(|it| redated.snapshot(it)).collect();
+    let mut snapshots: Vec<_> = listed.filter_map(StoredSnapshot::parse).collect();
     snapshots.sort_by_cached_key(|snapshot| (snapshot.taken_ms, snapshot.object.name.clone()));
     Ok(snapshots)
 }

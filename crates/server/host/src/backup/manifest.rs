@@ -9,22 +9,17 @@ use keyward_terminal::Failure;
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
-use super::lineage::Remembered;
-use super::redating::Redated;
-
-/// The jobs of earlier releases read only this object, so it is replaced wherever that is allowed.
-const MANIFEST: &str = "manifest.json";
-/// In other stores, this folder gets a numbered object for each change.
+/// The jobs of earlier releases read and replace only this object.
+const EARLIER: &str = "manifest.json";
+/// This folder gets a numbered object for each change.
 const NUMBERED: &str = "manifests";
-/// This empty object says that the folder is in use.
-const IS_NUMBERED: &str = "manifests/in-use";
 /// How many numbered manifests stay, for those who have just listed them.
 const NUMBERED_KEPT: usize = 8;
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 const FORMAT: u32 = 1;
 
 /// What a store knows beyond its files.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Manifest {
     format: u32,
@@ -37,23 +32,19 @@ pub struct Manifest {
     /// The last snapshot that the Region has recorded.
     #[serde(default)]
     pub recorded: Option<RecordedSnapshot>,
-    /// The last snapshot before each return to older state. Only a person deletes these objects.
+    /// The last snapshots before returns to older state, as noted before Region version 18. Only a person deletes these objects.
     #[serde(default)]
     pub kept: BTreeSet<String>,
     /// The last snapshot that a recovery key opens. Retention keeps it.
     #[serde(default)]
     pub recoverable: Option<String>,
-    #[serde(default)]
-    pub redated: Redated,
-    #[serde(default)]
-    pub lineage: Remembered,
     /// The snapshots of the ends that the Region lacked at the last run.
     #[serde(default)]
     pub unmerged: Vec<String>,
 }
 
 /// A snapshot, and when the Region recorded that it is stored.
-#[derive(Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct RecordedSnapshot {
     pub name: String,
@@ -84,15 +75,38 @@ impl Manifest {
             recorded: None,
             kept: BTreeSet::new(),
             recoverable: None,
-            redated: Redated::default(),
-            lineage: Remembered::default(),
             unmerged: Vec::new(),
         }
     }
 
     pub async fn read(store: &Store) -> Result<Option<Self>, Failure> {
-        let last = numbered(store).await?.and_then(|mut all| all.pop());
-        let name = last.as_ref().map_or(MANIFEST, |(_, name)| name);
+        let earlier = Self::read_object(store, EARLIER).await;
+        let Some((_, name)) = numbered(store).await?.pop() else { return earlier };
+        let Some(mut manifest) = Self::read_object(store, &name).await? else { return earlier };
+        if let Ok(Some(earlier)) = earlier {
+            manifest.take_over(earlier);
+        }
+        Ok(Some(manifest))
+    }
+
+    /// Adds what the job of an earlier release has noted, if it has run last.
+    fn take_over(&mut self, earlier: Self) {
+        let recorded = |it: &Self| it.recorded.as_ref().map(|last| last.stored_ms);
+        if earlier.region_id != self.region_id || recorded(&earlier) <= recorded(self) {
+            return;
+        }
+        for (name, mut record) in earlier.trails {
+            record.heads.first =
+                self.trails.get(&name).map_or(0, |it| it.heads.first).max(record.heads.first);
+            self.trails.insert(name, record);
+        }
+        self.authorities.extend(earlier.authorities);
+        self.kept.extend(earlier.kept);
+        self.recoverable = earlier.recoverable.or(self.recoverable.take());
+        self.recorded = earlier.recorded;
+    }
+
+    async fn read_object(store: &Store, name: &str) -> Result<Option<Self>, Failure> {
         let Some(json) = store.read(name, MANIFEST_BYTES_MAX).await? else { return Ok(None) };
         let url = store.url(name);
         match serde_json::from_slice::<Self>(&json) {
@@ -108,16 +122,21 @@ impl Manifest {
 
     pub async fn write(&self, store: &Store) -> Result<(), Failure> {
         let json = serde_json::to_vec(self).map_err(Failure::from_error)?;
-        let earlier = match numbered(store).await? {
-            Some(earlier) => earlier,
-            None if store.replace(MANIFEST, &json).await? => return Ok(()),
-            None => store.add(IS_NUMBERED, b"").await.map(|()| Vec::new())?,
-        };
+        let (earlier, hash) = (numbered(store).await?, hex::encode(digest(&SHA256, &json)));
+        let end = format!("-{hash:.8}.json");
+        if earlier.last().is_some_and(|(_, name)| name.ends_with(&end)) {
+            return Ok(());
+        }
         let number = earlier.last().map_or(1, |(last, _)| last.saturating_add(1));
-        let hash = hex::encode(digest(&SHA256, &json));
-        store.add(&format!("{NUMBERED}/{number:020}-{hash:.8}.json"), &json).await?;
+        add_once(store, &format!("{NUMBERED}/{number:020}{end}"), &json).await?;
+        // With this record, the job of an earlier release notices later returns, and keeps their ends.
+        if self.recorded.is_some() && !store.has(EARLIER).await? {
+            let first = Self { trails: BTreeMap::new(), ..self.clone() };
+            add_once(store, EARLIER, &serde_json::to_vec(&first).map_err(Failure::from_error)?)
+                .await?;
+        }
         for (_, name) in &earlier[..earlier.len().saturating_sub(NUMBERED_KEPT)] {
-            // Such a store also forbids deleting an object until it is old enough.
+            // A store may forbid deleting an object.
             if store.delete(name).await.is_err() {
                 break;
             }
@@ -126,11 +145,16 @@ impl Manifest {
     }
 }
 
-/// Returns the numbers and names of the numbered manifests, oldest first. `None` if the store has none.
-async fn numbered(store: &Store) -> Result<Option<Vec<(u64, String)>>, Failure> {
-    if !store.has(IS_NUMBERED).await? {
-        return Ok(None);
+/// Stores an object, unless another job has just done so.
+pub async fn add_once(store: &Store, name: &str, bytes: &[u8]) -> Result<(), Failure> {
+    match store.add(name, bytes).await {
+        Err(_) if store.has(name).await.unwrap_or(false) => Ok(()),
+        added => added,
     }
+}
+
+/// Returns the numbers and names of the numbered manifests, oldest first.
+async fn numbered(store: &Store) -> Result<Vec<(u64, String)>, Failure> {
     let listed = store.list(NUMBERED).await?.into_iter().filter_map(|object| {
         let (number, _) =
             object.name[NUMBERED.len() + 1..].strip_suffix(".json")?.split_once('-')?;
@@ -138,5 +162,5 @@ async fn numbered(store: &Store) -> Result<Option<Vec<(u64, String)>>, Failure> 
     });
     let mut listed: Vec<_> = listed.collect();
     listed.sort();
-    Ok(Some(listed))
+    Ok(listed)
 }

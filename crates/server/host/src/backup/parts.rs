@@ -3,19 +3,19 @@
 
 use keyward_object_store::{Object, Store};
 use keyward_snapshot::{Header, PART_BYTES_MAX, Part, SnapshotError};
-use keyward_state::JournalPosition;
+use keyward_state::{HistoryId, JournalPosition};
 use keyward_terminal::Failure;
 use ring::digest::{SHA256, digest};
 
 use super::layout::{parse_time_in_name, time_in_name};
 
-pub const CHANGES: &str = "changes";
-const HISTORY_DIGITS: usize = 32;
+const CHANGES: &str = "changes";
 
 /// A part in a store.
 #[derive(Clone)]
 pub struct StoredPart {
     pub name: String,
+    pub history: HistoryId,
     /// The number of the last change before it.
     pub after: u64,
     pub end: JournalPosition,
@@ -28,9 +28,8 @@ impl StoredPart {
     pub fn object_name(part: &Part) -> Result<String, Failure> {
         let Header { history, taken_ms, journal, .. } = part.header();
         let range = journal.as_ref().and_then(|range| Some((range.after, range.end()?)));
-        let is_id = history.len() == HISTORY_DIGITS && hex::decode(history).is_ok();
         let (after, JournalPosition { number, mark }) =
-            range.filter(|_| is_id).ok_or_else(|| Failure::new("it has no changes"))?;
+            range.ok_or_else(|| Failure::new("it has no changes"))?;
         let (taken, hash) = (time_in_name(*taken_ms)?, hex::encode(digest(&SHA256, part.bytes())));
         Ok(format!("{CHANGES}/{history}/{number:020}-{after}-{taken}-{mark:016x}-{hash:.8}.part"))
     }
@@ -39,16 +38,13 @@ impl StoredPart {
         let (history, file) = name.strip_prefix(CHANGES)?.strip_prefix('/')?.split_once('/')?;
         let fields: Vec<&str> = file.strip_suffix(".part")?.split('-').collect();
         let [number, after, taken, mark, hash] = fields[..] else { return None };
-        if history.len() != HISTORY_DIGITS
-            || [history, hash].iter().any(|it| hex::decode(it).is_err())
-        {
-            return None;
-        }
+        hex::decode(hash).ok()?;
         let end = JournalPosition {
             number: number.parse().ok()?,
             mark: u64::from_str_radix(mark, 16).ok()?,
         };
         Some(Self {
+            history: hex::decode(history).ok()?.try_into().ok()?,
             after: after.parse().ok()?,
             end,
             taken_ms: parse_time_in_name(taken)?,
@@ -57,19 +53,10 @@ impl StoredPart {
         })
     }
 
-    pub fn history(&self) -> &str {
-        &self.name[CHANGES.len() + 1..][..HISTORY_DIGITS]
-    }
-
     /// Returns whether the part has later changes of the history of a snapshot.
     pub fn follows(&self, header: &Header) -> bool {
-        self.history() == header.history
-            && header.position().is_none_or(|at| self.end.number > at.number)
-    }
-
-    /// Returns whether the part has changes, of any history, that were made after a snapshot.
-    pub fn is_later_than(&self, header: &Header) -> bool {
-        self.follows(header) || self.history() != header.history && self.taken_ms > header.taken_ms
+        let standing = header.standing();
+        self.history == standing.history && self.end.number > standing.number()
     }
 
     /// The outer error is that of the store, and the inner one that of the part.
@@ -100,22 +87,43 @@ impl StoredPart {
     }
 }
 
-/// Visits all parts, in any order. A store can have millions.
-pub async fn scan(store: &Store, mut visit: impl FnMut(StoredPart)) -> Result<(), Failure> {
-    let redated = super::redating::Redated::read(store).await;
-    let part = |object| StoredPart::parse(object).map(|part| redated.part(part));
-    store.scan(CHANGES, &mut |object| part(object).into_iter().for_each(&mut visit)).await
+/// Returns the folder with the parts of one history, or of all.
+pub fn folder(history: Option<&HistoryId>) -> String {
+    history.map_or(CHANGES.to_owned(), |history| format!("{CHANGES}/{}", hex::encode(history)))
+}
+
+/// Visits the parts of one history or of all, in any order. A store can have millions.
+pub async fn scan(
+    store: &Store,
+    history: Option<&HistoryId>,
+    mut visit: impl FnMut(StoredPart),
+) -> Result<(), Failure> {
+    store
+        .scan(&folder(history), &mut |it| StoredPart::parse(it).into_iter().for_each(&mut visit))
+        .await
 }
 
 /// Returns the wanted parts, by their last change.
 pub async fn select(
     store: &Store,
+    history: Option<&HistoryId>,
     is_wanted: impl Fn(&StoredPart) -> bool,
 ) -> Result<Vec<StoredPart>, Failure> {
     let mut parts = Vec::new();
-    scan(store, |part| parts.extend(is_wanted(&part).then_some(part))).await?;
+    scan(store, history, |part| parts.extend(is_wanted(&part).then_some(part))).await?;
     parts.sort_by_key(|part| (part.end.number, part.taken_ms));
     Ok(parts)
+}
+
+/// Returns how many of these sorted parts lead on from a change without a gap, as far as their names say.
+pub fn connected(number: u64, parts: &[StoredPart]) -> usize {
+    let (mut reached, mut count) = (number, 0);
+    for (at, part) in parts.iter().enumerate() {
+        if part.after <= reached {
+            (reached, count) = (part.end.number, at + 1);
+        }
+    }
+    count
 }
 
 #[cfg(test)]
@@ -130,7 +138,7 @@ mod tests {
             let name = String::from_utf8_lossy(bytes).into_owned();
             let object = Object { name, bytes: 0, modified: keyward_model::Timestamp(0) };
             let Some(part) = StoredPart::parse(object) else { return false };
-            assert_eq!(part.name.split('/').nth(1), Some(part.history()));
+            assert!(part.name.to_lowercase().starts_with(&folder(Some(&part.history))));
             assert_eq!(part.name.split('/').count(), 3);
             true
         });

@@ -1,5 +1,4 @@
-//! Tells the Region of a backup. The store remembers that, and so is a witness if the Region returns
-//! to older state.
+//! Tells the Region of a backup.
 
 use keyward_client::{Client, Retry};
 use keyward_object_store::Store;
@@ -8,9 +7,7 @@ use keyward_snapshot::Header;
 use keyward_state::{JournalPosition, RegionVersion};
 use keyward_terminal::Failure;
 
-use super::layout;
 use super::manifest::{Manifest, RecordedSnapshot};
-use super::parts::{self, StoredPart};
 use super::run::{Report, Stored};
 
 /// Tells the Region that the snapshot is stored.
@@ -29,8 +26,7 @@ pub async fn record(
                 .to_owned(),
         );
     }
-    let version = RegionVersion::new(header.schema);
-    if version < RegionVersion::RECOVERY_KEYS {
+    if header.region_version() < RegionVersion::RECOVERY_KEYS {
         let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
         report.warnings.push(warning.to_owned());
         return Ok(None);
@@ -58,60 +54,4 @@ pub async fn confirm(client: &Client, header: &Header) -> Result<(), Failure> {
     let request = v1::ConfirmBackupRequest { position: Some(position) };
     client.call_with(Retry::Safe, request).await?;
     Ok(())
-}
-
-/// Keeps the end of the store from retention, if the Region has returned to older state since. Returns
-/// whether the Region has begun a new history for that. `new` is a snapshot that is not stored yet.
-pub async fn check_last(
-    (client, store): (&Client, &Store),
-    new: &Header,
-    manifest: &mut Manifest,
-    report: &mut Report,
-) -> Result<bool, Failure> {
-    if RegionVersion::new(new.schema) < RegionVersion::HISTORIES {
-        return Ok(false);
-    }
-    let (mut last_part, mut has_returned) = (None::<StoredPart>, false);
-    parts::scan(store, |part| {
-        if part.history() != new.history {
-            // A job may have followed that history, and stopped before it recorded a snapshot.
-            has_returned |= manifest.recorded.is_none();
-        } else if last_part.as_ref().is_none_or(|last| last.end.number < part.end.number) {
-            last_part = Some(part);
-        }
-    })
-    .await?;
-    let of_record = manifest.recorded.as_ref().map(|last| (last.stored_ms, None));
-    let of_part = last_part.map(|part| (part.taken_ms, Some(message_of(part.end))));
-    let mut began_history = false;
-    for (stored_ms, position) in of_record.into_iter().chain(of_part) {
-        let request = v1::CheckLastBackupRequest { stored_ms, position };
-        let call = client.call_with(Retry::Safe, request);
-        let checked = call.await?;
-        has_returned |= checked.has_returned;
-        began_history |= checked.began_history;
-    }
-    if !has_returned {
-        return Ok(false);
-    }
-    // A run may have stored a later snapshot just before the Region was lost. Names sort by time.
-    let first = manifest.recorded.as_ref().map_or("", |last| &last.name);
-    let names = layout::snapshots(store).await?.into_iter().map(|it| it.object.name);
-    let kept: Vec<String> = names.skip_while(|name| **name < *first).collect();
-    report.warnings.extend(kept.iter().map(|name| {
-        format!(
-            "{} is from before a return to older state, so retention keeps it. Delete it once you \
-             have restored or merged it",
-            store.url(name)
-        )
-    }));
-    if began_history {
-        report.problems.push(format!(
-            "the Region runs on disks that are older than its last backup, and has begun a new \
-             history. Merge {}, which has the keys and revocations since: see docs/operate/histories.md",
-            store.url(kept.last().map_or(first, |last| last))
-        ));
-    }
-    manifest.kept.extend(kept);
-    manifest.write(store).await.map(|()| began_history)
 }

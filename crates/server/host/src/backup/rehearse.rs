@@ -1,4 +1,4 @@
-//! `keyward backup rehearse`: fetches a snapshot, restores it as a rehearsal, starts its node, uses
+//! `keyward backup rehearse`: restores a store as a rehearsal, starts its node, uses
 //! every key material, and removes all of that again.
 //!
 //! * `work_directory.rs`: the private directory in memory, and the leftovers of killed runs.
@@ -24,9 +24,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
 use super::StoreArgs;
-use super::chain::{Chain, Choice};
 use report::Report;
-use restore::Opener;
 use work_directory::WorkDirectory;
 
 /// The options of `keyward backup rehearse`.
@@ -47,7 +45,7 @@ pub struct RehearseArgs {
     /// Fail if the snapshot is older than this, such as 2h or 1d
     #[arg(long, env = "KEYWARD_BACKUP_MAX_AGE", value_name = "DURATION", value_parser = parse_age)]
     max_age: Option<Duration>,
-    /// Rehearse this snapshot of `keyward backup list` instead of the newest
+    /// Rehearse this snapshot of `keyward backup list` alone, instead of the whole store
     #[arg(long)]
     name: Option<String>,
     /// A directory in memory (tmpfs), below which the rehearsal keeps its files while it runs
@@ -70,6 +68,9 @@ fn show_step(connect: &ConnectArgs, step: &str) {
 }
 
 pub async fn rehearse(connect: &ConnectArgs, args: &RehearseArgs) -> Result<(), Failure> {
+    if let Some(place) = std::env::var_os(restore::CHILD_VARIABLE) {
+        return restore::as_child(connect, args, &place).await;
+    }
     let (stop, stopped) = oneshot::channel();
     on_stop_signal(move |exit| {
         let _ = stop.send(exit);
@@ -100,29 +101,18 @@ async fn run(
     stopped: impl Future<Output = Failure>,
 ) -> Result<Report, Failure> {
     let mut stopped = std::pin::pin!(stopped);
-    let opener = Opener::new(connect, args)?;
-    let (store, file) = (args.store.open(connect)?, directory.join("snapshot"));
-    show_step(connect, "Fetching the snapshot");
-    let fetch = async {
-        let chain =
-            Chain::find(&store, Choice { name: args.name.as_deref(), at: None }, &file).await?;
-        chain.write_whole(&file).await.map(|header| (chain.snapshot, header))
-    };
-    let (snapshot, header) = tokio::select! {
-        failure = &mut stopped => return Err(failure),
-        fetched = fetch => fetched?,
-    };
-    let mut report = Report::new(store.url(&snapshot.object.name), header, RealEnv.wall_now_ms());
-
+    args.store.open(connect)?;
+    let allow_unlocked = restore::allows_unlocked(args)?;
     // The port stays taken until the node starts, so that another run does not choose it.
     let no_port = |error| Failure::new(format!("cannot listen on loopback: {error}"));
     let port = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).map_err(no_port)?;
     let address = port.local_addr().map_err(no_port)?;
-    show_step(connect, &format!("Restoring {}", snapshot.name()));
-    opener.restore(&file, directory, address, &mut stopped).await?;
+    show_step(connect, "Restoring");
+    let copy = restore::in_child(args, (directory, address), allow_unlocked, &mut stopped).await?;
+    let mut report = Report::new(copy, RealEnv.wall_now_ms());
 
     show_step(connect, "Starting the node, and using every key material");
     drop(port);
-    node::test_keys(connect, directory, opener.allow_unlocked, &mut report, stopped).await?;
+    node::test_keys(connect, directory, allow_unlocked, &mut report, stopped).await?;
     Ok(report)
 }

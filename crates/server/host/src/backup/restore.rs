@@ -1,20 +1,48 @@
-//! `keyward backup restore`: fetches a state from a store, and restores it.
+//! The way from any sources to the planner. `backup restore`, `snapshot restore`, `backup rehearse` and
+//! `cluster recover` all take it.
 
-use std::path::Path;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
-use clap::Args;
+use clap::{Args, FromArgMatches};
 use keyward_model::Timestamp;
-use keyward_node::RestoreArgs;
-use keyward_object_store::Store;
+use keyward_node::{RestoreArgs, Restored, data_directory};
+use keyward_object_store::{S3Options, Store, file_failure};
+use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
+use super::catalog::Snapshot;
 use super::chain::{Chain, Choice, Gaps};
-use super::layout::StoredSnapshot;
-use super::{StoreArgs, sources};
+use super::earlier;
+use super::layout::SNAPSHOTS;
+use super::sources::{self, StoreSource};
 
 /// The options of `keyward backup restore`.
 #[derive(Args)]
 pub struct RestoreFromStore {
+    /// A backup store (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a
+    /// lost node. Give it once for each source. The first snapshot file is the base, and otherwise the
+    /// newest state of the stores. The keys and revocations of all others are merged
+    #[arg(
+        long,
+        alias = "to",
+        env = "KEYWARD_BACKUP_STORE",
+        value_name = "SOURCE",
+        required = true
+    )]
+    from: Vec<String>,
+    #[command(flatten)]
+    wanted: Wanted,
+    #[command(flatten)]
+    restore: RestoreArgs,
+    #[command(flatten)]
+    s3: S3Options,
+}
+
+/// Which state of the stores is the base.
+#[derive(Args, Default)]
+pub struct Wanted {
     /// Go back to this time, such as 2026-11-25T12:00:00Z. Later key material, revocations and deletions
     /// are kept [default: the newest state]
     #[arg(long, value_name = "TIME", value_parser = keyward_commands::usage::parse_time)]
@@ -29,43 +57,142 @@ pub struct RestoreFromStore {
     /// Restore although parts of the newest state are missing or damaged. The intact ones are merged
     #[arg(long)]
     accept_gaps: bool,
-    #[command(flatten)]
-    restore: RestoreArgs,
-    #[command(flatten)]
-    store: StoreArgs,
 }
 
-pub async fn restore(connect: &ConnectArgs, mut args: RestoreFromStore) -> Result<(), Failure> {
-    let (store, downloads) = (args.store.open(connect)?, sources::download_directory()?);
-    let fetched = args.fetch(&store, downloads.path()).await?;
-    let base = args.restore.header()?;
-    let contents = sources::read(&store, (&base, Some(&fetched)), downloads.path()).await?;
-    keyward_node::restore(connect, connect.output, &args.restore, Some(&contents)).await
+/// A restore whose sources are named.
+pub struct Restore {
+    /// Has the base if that is a file, and the further files and data directories.
+    pub args: RestoreArgs,
+    pub stores: Vec<Store>,
+    pub wanted: Wanted,
 }
 
-impl RestoreFromStore {
-    /// Returns the snapshot that the newest state begins with.
-    async fn fetch(&mut self, store: &Store, directory: &Path) -> Result<StoredSnapshot, Failure> {
-        let (mut file, later) = (directory.join("newest"), &mut self.restore.later);
-        let chain =
-            Chain::find(store, Choice { name: self.snapshot_name.as_deref(), at: None }, &file)
-                .await?;
+/// Parses the options of a restore that another command makes.
+pub fn parse_options<'a>(
+    options: impl IntoIterator<Item = (&'a str, OsString)>,
+) -> Result<RestoreArgs, Failure> {
+    let words = options.into_iter().map(|(option, value)| {
+        [option.into(), value]
+            .into_iter()
+            .filter(|it| !it.is_empty())
+            .collect::<Vec<_>>()
+            .join("=".as_ref())
+    });
+    let command = RestoreArgs::augment_args(clap::Command::new("restore").no_binary_name(true));
+    let matches = command.try_get_matches_from(words);
+    matches.and_then(|it| RestoreArgs::from_arg_matches(&it)).map_err(Failure::from_error)
+}
+
+pub async fn restore(connect: &ConnectArgs, options: RestoreFromStore) -> Result<(), Failure> {
+    let RestoreFromStore { from, wanted, restore: mut args, s3 } = options;
+    let (mut stores, is_chosen) =
+        (Vec::new(), wanted.at.is_some() || wanted.snapshot_name.is_some());
+    for source in &from {
+        let path = PathBuf::from(source);
+        if path.is_file() && !is_chosen && args.file == Path::new("") {
+            args.file = path;
+        } else if path.is_file() || data_directory(&path).join("state").is_dir() {
+            args.tombstones.push(path);
+        } else {
+            stores.push(super::open(connect, source, &s3)?);
+        }
+    }
+    let restore = Restore { args, stores, wanted };
+    restore.run(connect, Some(connect.output), &std::env::temp_dir()).await.map(drop)
+}
+
+/// What [`Restore::run`] has done.
+pub struct Outcome {
+    pub restored: Restored,
+    /// The header of the base, and the path or URL of its snapshot.
+    pub base: (keyward_snapshot::Header, String),
+}
+
+impl Restore {
+    /// Downloads below `directory`. With a `format`, shows the plan and the result.
+    pub async fn run(
+        self,
+        connect: &ConnectArgs,
+        format: Option<Format>,
+        directory: &Path,
+    ) -> Result<Outcome, Failure> {
+        let Self { mut args, stores: named, wanted } = self;
+        let mut location = args.file.display().to_string();
+        if named.is_empty() && location.is_empty() {
+            return Err(Failure::usage("no source is a store, and none is a snapshot that can be the base")
+                .next("name the store with --from. To continue with a data directory alone, run `keyward cluster recover`"));
+        }
+        if named.is_empty() {
+            let restored = keyward_node::restore(connect, format, &args, None).await?;
+            return Ok(Outcome { restored, base: (args.header()?, location) });
+        }
+        let downloads = tempfile::TempDir::with_prefix_in("keyward-restore-", directory)
+            .map_err(file_failure("create a directory in", directory))?;
+        let mut stores = Vec::new();
+        for store in named {
+            stores.push(StoreSource::read(store).await?);
+        }
+        sources::sort(&mut stores);
+        let (mut fetched, mut guess) = (None, None);
+        if location.is_empty() {
+            let (source, snapshot) = wanted.fetch(&stores, &mut args, downloads.path()).await?;
+            (fetched, location) = (Some(snapshot), source.store.url(&snapshot.object.object.name));
+            guess = earlier::guess_of_newest(&source.contents.catalog);
+        }
+        let base = args.header()?;
+        let mut contents = sources::read(&stores, (&base, fetched), downloads.path()).await?;
+        contents
+            .guesses
+            .extend(guess.filter(|_| wanted.snapshot_name.is_none() && wanted.at.is_none()));
+        let restored = keyward_node::restore(connect, format, &args, Some(&contents)).await?;
+        Ok(Outcome { restored, base: (base, location) })
+    }
+}
+
+impl Wanted {
+    /// Downloads the base. Returns the snapshot that the newest state begins with, and its store.
+    async fn fetch<'a>(
+        &self,
+        stores: &'a [Rc<StoreSource>],
+        args: &mut RestoreArgs,
+        directory: &Path,
+    ) -> Result<(&'a StoreSource, &'a Snapshot), Failure> {
+        let first_with = |has: &dyn Fn(&Snapshot) -> bool| -> &'a StoreSource {
+            let found = stores.iter().find(|it| it.contents.catalog.snapshots().iter().any(has));
+            found.unwrap_or(&stores[0])
+        };
+        let (name, mut file) = (self.snapshot_name.as_deref(), directory.join("newest"));
+        let source = first_with(&|it| name.is_none_or(|name| it.object.name() == name));
+        let chain = Chain::find(source.with_catalog(), Choice { name, at: None }, &file).await?;
+        let recoverable = source.contents.manifest.as_ref().and_then(|it| it.recoverable.as_ref());
+        if let Some(last) = recoverable.and_then(|it| it.strip_prefix(SNAPSHOTS)?.strip_prefix('/'))
+            && args.has_recovery_key()
+            && !chain.header.has_recovery_key()
+        {
+            return Err(Failure::new(format!(
+                "the Region had no recovery key when {} was saved",
+                chain.snapshot.object.name()
+            ))
+            .next(format!(
+                "pass --snapshot-name {last}, the last snapshot that a recovery key opens. If a node's \
+                 root is left, pass --roots-of instead of --recovery-key"
+            )));
+        }
         if !self.accept_gaps {
             chain.write_whole(&file).await?;
         } else if let Some(gap) = chain.write(&file, Gaps::Stop).await?.gap {
             let rest = directory.join("with-gaps");
             chain.write(&rest, Gaps::Skip).await?;
-            later.with_gaps = Some((rest, gap));
+            args.later.with_gaps = Some((rest, gap));
         }
-        if self.at.is_some() {
-            later.newest = Some(std::mem::replace(&mut file, directory.join("earlier")));
-            later.undo.clone_from(&self.undo);
-            Chain::find(store, Choice { name: None, at: self.at }, &file)
-                .await?
-                .write_whole(&file)
-                .await?;
+        if let Some(at) = self.at {
+            args.later.newest = Some(std::mem::replace(&mut file, directory.join("earlier")));
+            args.later.undo.clone_from(&self.undo);
+            let (then, choice) =
+                (first_with(&|it| it.taken_ms <= at.0), Choice { name: None, at: self.at });
+            Chain::find(then.with_catalog(), choice, &file).await?.write_whole(&file).await?;
         }
-        self.restore.file = file;
-        Ok(chain.snapshot)
+        args.file = file;
+        Ok((source, chain.snapshot))
     }
 }

@@ -1,6 +1,6 @@
 //! Deletes old snapshots, their parts, and audit files.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, value_parser};
@@ -14,10 +14,10 @@ use keyward_proto::v1;
 use keyward_snapshot::Header;
 use keyward_terminal::Failure;
 
-use super::layout::{self, StoredSnapshot, newest_trail};
-use super::lineage::Place;
+use super::catalog::{Snapshot, StoreCatalog};
+use super::layout::{self, newest_trail};
 use super::manifest::Manifest;
-use super::run::Report;
+use super::run::{Report, Stored};
 use super::trails::FILE_BYTES_MAX;
 use super::{parts, snapshots};
 
@@ -50,60 +50,64 @@ impl Retention {
     /// no lock, so two runs would otherwise delete each other's.
     pub async fn delete_snapshots(
         &self,
-        store: &Store,
+        (store, catalog): (&Store, &mut StoreCatalog),
         manifest: &Manifest,
-        (new, now_ms): (&Header, i64),
+        (new, now_ms): (&Stored, i64),
         report: &mut Report,
     ) -> Result<(), Failure> {
         if self.keep_snapshots.is_none() && self.keep_snapshot_days.is_none() {
             return Ok(());
         }
-        let (mut others, taken_ms) = (layout::snapshots(store).await?, new.taken_ms);
-        others.retain(|other| other.is_of(&manifest.region_id));
-        if let Some(later) = others.last().filter(|newest| newest.taken_ms > taken_ms) {
+        catalog.refresh(store).await?;
+        let own: Vec<_> = snapshots_of(catalog, manifest).collect();
+        // Another run has deleted this one's snapshot, and applies the retention.
+        let Some(at) = own.iter().position(|it| it.object.object.name == new.name) else {
+            return Ok(());
+        };
+        if let Some(later) = own[at..].iter().find(|it| it.standing.is_none()) {
             report.warnings.push(format!(
-                "{} has a later time than this run's snapshot, so it counts as the newest. \
-                 Unless another run has just stored it, a clock was wrong: move it away",
-                store.url(&later.object.name)
+                "{} cannot be used, but counts as the newest snapshot, because of its time: move it away",
+                store.url(&later.object.object.name)
             ));
         }
-        let (protected, others): (Vec<_>, Vec<_>) =
-            others.into_iter().partition(|other| manifest.protects(other, new));
-        if protected.iter().any(|it| manifest.recoverable.as_ref() == Some(&it.object.name)) {
+        let is_protected = |it: &Snapshot| manifest.protects(catalog, it, &new.header);
+        let (protected, mut expired): (Vec<&Snapshot>, Vec<_>) =
+            own[..at].iter().copied().partition(|it| is_protected(it));
+        let is_recoverable =
+            |it: &&Snapshot| manifest.recoverable.as_ref() == Some(&it.object.object.name);
+        if protected.iter().any(is_recoverable) {
             let warning = "retention keeps the last snapshot that a recovery key opens, until there is a later one";
             report.warnings.push(warning.to_owned());
         }
         let kept = self.keep_snapshots.map_or(0, |count| count as usize - 1);
         let since =
             self.keep_snapshot_days.map_or(i64::MAX, |days| now_ms - i64::from(days) * DAY_MS);
-        let before = |ms| others.partition_point(|other| other.taken_ms < ms);
-        let mut count = before(taken_ms).saturating_sub(kept).min(before(since));
-        // Another run has deleted this one's snapshot, and applies the retention.
-        let Some(next) = others.get(count) else { return Ok(()) };
-        // What cannot be compared, perhaps because another run has just deleted it, stays for now.
-        if count > 0
-            && snapshots::has_overtaken(store, &others[count - 1], next).await.unwrap_or(true)
+        expired.truncate(expired.len().saturating_sub(kept));
+        expired.retain(|it| it.taken_ms < since);
+        // The others go only once the store has given the new snapshot back intact.
+        if !expired.is_empty()
+            && let Err(why) = snapshots::read(store, &own[at].object).await.flatten()
         {
-            count -= 1;
+            return if store.has(&new.name).await? { Err(why) } else { Ok(()) };
         }
-        for snapshot in &others[..count] {
-            store.delete(&snapshot.object.name).await?;
+        for snapshot in &expired {
+            store.delete(&snapshot.object.object.name).await?;
             report.deleted_snapshots += 1;
         }
-        report.deleted_parts +=
-            delete_parts((store, manifest), (&others[count], &protected), new).await?;
-        Ok(())
+        catalog.refresh(store).await?;
+        report.deleted_parts += delete_parts((store, catalog, manifest), &new.header).await?;
+        catalog.delete_labels(store).await
     }
 
     /// Tells the Region how far back the store reaches, and how long a snapshot stays in it.
     pub async fn record(
         &self,
         (client, store): (&Client, &Store),
-        (manifest, new): (&Manifest, &Header),
+        (catalog, manifest, new): (&StoreCatalog, &Manifest, &Header),
         interval: Option<Duration>,
     ) -> Result<(), Failure> {
-        let mut listed = layout::snapshots(store).await?;
-        listed.retain(|snapshot| snapshot.is_of(&manifest.region_id));
+        let mut listed: Vec<_> = snapshots_of(catalog, manifest).collect();
+        listed.sort_by_key(|snapshot| snapshot.taken_ms);
         // Without --every, the runs so far show how often a timer starts them.
         let pauses = listed.windows(2).map(|pair| pair[1].taken_ms - pair[0].taken_ms);
         let pause_ms = interval.and_then(|it| i64::try_from(it.as_millis()).ok()).or(pauses.max());
@@ -111,7 +115,7 @@ impl Retention {
             let by_count = self.keep_snapshots.map(|count| pause_ms.saturating_mul(count.into()));
             by_count.max(self.keep_snapshot_days.map(|days| i64::from(days) * DAY_MS + pause_ms))
         });
-        let is_open = listed.iter().any(|snapshot| manifest.protects(snapshot, new));
+        let is_open = listed.iter().any(|snapshot| manifest.protects(catalog, snapshot, new));
         let request = v1::RecordRetentionRequest {
             store: store.url(""),
             oldest_ms: listed.first().map_or(new.taken_ms, |oldest| oldest.taken_ms),
@@ -192,47 +196,59 @@ async fn with_old_records(
     Ok(count)
 }
 
+fn snapshots_of<'a>(
+    catalog: &'a StoreCatalog,
+    manifest: &Manifest,
+) -> impl Iterator<Item = &'a Snapshot> {
+    catalog.snapshots().iter().filter(|snapshot| snapshot.object.is_of(&manifest.region_id))
+}
+
 impl Manifest {
     /// Returns whether a snapshot stays whatever its age. `new` is the one of this run.
-    fn protects(&self, snapshot: &StoredSnapshot, new: &Header) -> bool {
-        let name = &snapshot.object.name;
-        self.kept.contains(name)
+    fn protects(&self, catalog: &StoreCatalog, snapshot: &Snapshot, new: &Header) -> bool {
+        let name = &snapshot.object.object.name;
+        let is_end = snapshot.standing.is_some_and(|it| it.history != new.standing().history)
+            && catalog.is_end(snapshot);
+        is_end
+            || self.kept.contains(name)
             || !new.has_recovery_key() && self.recoverable.as_ref() == Some(name)
     }
 }
 
-/// Deletes the parts that continue no remaining snapshot, and returns their number. Those snapshots are
-/// the `protected` ones, `oldest`, and later ones up to `new`.
+/// Deletes the parts that continue no snapshot, and returns their number.
 async fn delete_parts(
-    (store, manifest): (&Store, &Manifest),
-    (oldest, protected): (&StoredSnapshot, &[StoredSnapshot]),
+    (store, catalog, manifest): (&Store, &StoreCatalog, &Manifest),
     new: &Header,
 ) -> Result<u64, Failure> {
-    let mut has_old = false;
-    parts::scan(store, |part| has_old |= part.taken_ms < oldest.taken_ms).await?;
-    if !has_old {
-        return Ok(0);
-    }
-    // Times alone must not decide, because a clock may have been wrong.
-    let mut places = vec![Place::of(new)];
-    for snapshot in protected.iter().chain([oldest]) {
-        let place = manifest.lineage.place_of(store, snapshot).await;
-        // Another run has deleted the snapshot, and applies the retention.
-        if place.is_err()
-            && layout::snapshots(store).await?.iter().all(|it| it.name() != snapshot.name())
-        {
-            return Ok(0);
-        }
-        places.push(place?);
-    }
-    let mut expired = Vec::new();
-    parts::scan(store, |part| {
-        let is_needed = places.iter().any(|place| place.precedes(&part));
-        if part.taken_ms < oldest.taken_ms && !is_needed && expired.len() < PARTS_MAX {
-            expired.push(part.name);
+    let is_protected = |it: &Snapshot| manifest.protects(catalog, it, new);
+    let oldest_ms = |wanted: &dyn Fn(&Snapshot) -> bool| {
+        snapshots_of(catalog, manifest).filter(|it| wanted(it)).map(|it| it.taken_ms).min()
+    };
+    // Any later part may continue a snapshot that cannot be read.
+    let unknown_ms = oldest_ms(&|it| it.standing.is_none()).unwrap_or(i64::MAX);
+    let retained_ms = oldest_ms(&|it| !is_protected(it)).unwrap_or(i64::MIN);
+    let (mut expired, mut after_protected) = (Vec::new(), BTreeMap::<usize, Vec<_>>::new());
+    parts::scan(store, None, |part| {
+        let before = catalog.order.index_before(&part.history, part.end.number);
+        let is_orphan = catalog.order.of_history(&part.history).is_empty();
+        match before.map(|at| (at, &catalog.snapshots()[at])) {
+            _ if part.taken_ms >= unknown_ms || expired.len() >= PARTS_MAX => {}
+            None if is_orphan && part.taken_ms >= retained_ms => {}
+            None => expired.push(part.name),
+            Some((at, snapshot)) if is_protected(snapshot) && !catalog.is_end(snapshot) => {
+                after_protected.entry(at).or_default().push(part);
+            }
+            Some(_) => {}
         }
     })
     .await?;
+    // The parts after a gap have continued a snapshot that is gone, and a later one has their changes.
+    for (at, mut parts) in after_protected {
+        parts.sort_by_key(|part| part.end.number);
+        let count = parts::connected(catalog.snapshots()[at].number(), &parts);
+        expired.extend(parts.drain(count..).map(|part| part.name));
+    }
+    expired.truncate(PARTS_MAX);
     stream::iter(&expired)
         .map(Ok)
         .try_for_each_concurrent(DELETIONS, |name| store.delete(name))

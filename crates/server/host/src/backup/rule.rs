@@ -88,6 +88,6 @@ pub async fn status(connect: &ConnectArgs) -> Result<(), Failure> {
     }
     status.blocked.map_or(Ok(()), |why| {
         Err(Failure::new(format!("no key can be created or rotated: {why}"))
-            .next("see docs/operate/continuous-backup.md#if-the-job-or-the-store-is-down"))
+            .next("see docs/operate/backups.md#if-the-job-or-the-store-is-down"))
     })
 }

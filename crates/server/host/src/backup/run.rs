@@ -6,17 +6,18 @@ use clap::Args;
 use clap::builder::BoolishValueParser;
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
-use keyward_object_store::{Existing, S3Options, Store};
+use keyward_object_store::{S3Options, Store};
 use keyward_snapshot::Header;
 use keyward_terminal::output::{self, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 use serde_json::json;
 
+use super::catalog::{StoreCatalog, Trust};
 use super::layout::{self, StoredSnapshot};
 use super::manifest::Manifest;
-use super::record::{check_last, confirm, record};
+use super::record::{confirm, record};
 use super::retention::Retention;
-use super::{comparison, follow, format_time, open, signed_heads, snapshots, trails};
+use super::{comparison, earlier, follow, format_time, open, signed_heads, snapshots, trails};
 use crate::certificates::{current_authority, keep_credentials_valid};
 
 /// The options of `keyward backup run`.
@@ -167,10 +168,13 @@ pub async fn run_once(
     let timeout = Duration::from_secs(connect.timeout);
     let _lock = store.begin_writing(timeout).await?;
     let known = Manifest::read(&store).await?;
-    let mut manifest = match snapshots::receive(&client, &store).await {
+    let received = snapshots::receive(&client, &store).await;
+    let mut catalog = StoreCatalog::read(&store, Trust::Labels).await?;
+    let mut manifest = match received {
         Ok(received) => {
-            let mut manifest = check_region(&store, known, &received.header).await?;
-            put_snapshot((&client, &store), received, &mut manifest, &mut report).await?;
+            let mut manifest = check_region((&store, &catalog), known, &received.header)?;
+            put_snapshot((&client, &store), (received, &mut catalog), &mut manifest, &mut report)
+                .await?;
             manifest
         }
         // A node without its root takes no snapshot, but it has an audit trail.
@@ -217,8 +221,7 @@ pub async fn run_once(
     let members = report.note("the audit trails were not copied", members);
     let mut witnessed_ms = None;
     if let Some(stored) = checked {
-        let redated = super::redating::redate(&store, &stored.header, &mut manifest).await;
-        report.note("backups with dates in the future were not looked for", redated);
+        report.note("the snapshot was not labelled", catalog.add_labels(&store).await);
         let recorded = record((&client, &store), stored, &mut manifest, &mut report).await;
         witnessed_ms = report.note("this backup was not recorded", recorded).flatten();
     }
@@ -228,15 +231,19 @@ pub async fn run_once(
         let now = stored.header.taken_ms.min(RealEnv.wall_now_ms());
         let (now, keep) = (witnessed_ms.map_or(now, |ms| ms.min(now)), &args.retention);
         let delete = async {
-            keep.delete_snapshots(&store, &manifest, (&stored.header, now), &mut report).await?;
+            keep.delete_snapshots((&store, &mut catalog), &manifest, (stored, now), &mut report)
+                .await?;
             keep.delete_audit_files(&store, &mut manifest, (members, now), &mut report).await
         };
         let deleted = delete.await;
         report.note("retention has stopped", deleted);
     }
     if let Some(header) = with_journal {
-        let recorded =
-            args.retention.record((&client, &store), (&manifest, header), args.interval());
+        let recorded = args.retention.record(
+            (&client, &store),
+            (&catalog, &manifest, header),
+            args.interval(),
+        );
         report.note("the retention was not recorded", recorded.await);
     }
     report.print(connect, &store)
@@ -244,15 +251,19 @@ pub async fn run_once(
 
 async fn put_snapshot(
     (client, store): (&Client, &Store),
-    mut received: snapshots::Received,
+    (mut received, catalog): (snapshots::Received, &mut StoreCatalog),
     manifest: &mut Manifest,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let checked = check_last((client, store), &received.header, manifest, report).await;
-    let began_history = report.note("the earlier backups were not compared", checked);
-    let is_outdated = comparison::compare((client, store), &received.header, manifest).await?;
-    // The store has other changes under the name of the history that has just ended.
-    if began_history == Some(true) || is_outdated {
+    let (new, has_lineage) = (&received.header, comparison::is_possible(&received.header));
+    let is_outdated = if has_lineage {
+        Some(comparison::compare((client, store), (new, catalog), manifest, report).await?)
+    } else {
+        let checked = earlier::check_last((client, store), (new, catalog), manifest, report).await;
+        report.note("the earlier backups were not compared", checked)
+    };
+    // The store may have other changes under the name of the history that has just ended.
+    if is_outdated == Some(true) {
         received = snapshots::receive(client, store).await?;
     }
     let snapshots::Received { draft, header, bytes, authority } = received;
@@ -260,14 +271,33 @@ async fn put_snapshot(
         manifest.write(store).await?;
     }
     let name = StoredSnapshot::object_name(&header)?;
-    let put = store.put_draft(&name, draft, Existing::Keep).await;
+    let put = store.put_draft(&name, draft).await;
     if report.note("no snapshot was stored", put).is_some() {
         if header.has_recovery_key() {
             manifest.recoverable = Some(name.clone());
         }
-        let compared = comparison::compare((client, store), &header, manifest).await;
-        let is_checked = began_history.is_some()
-            && report.note("the snapshot was not reported", compared).is_some();
+        let compared = async {
+            catalog.refresh(store).await?;
+            // Another job's retention may have deleted it, for a later one.
+            let own = header.standing();
+            if catalog
+                .order
+                .of_history(&own.history)
+                .last()
+                .is_none_or(|it| it.number() < own.number())
+            {
+                return Err(Failure::new(format!("{} has vanished", store.url(&name))));
+            }
+            match has_lineage {
+                true => {
+                    comparison::compare((client, store), (&header, catalog), manifest, report).await
+                }
+                false => Ok(false),
+            }
+        };
+        let compared = compared.await;
+        let is_checked =
+            report.note("the snapshot was not reported", compared).and(is_outdated).is_some();
         report.stored = Some(Stored { name, header, bytes, is_checked });
     }
     report.warnings.extend(manifest.unmerged.iter().map(|name| {
@@ -278,14 +308,14 @@ async fn put_snapshot(
 
 /// Returns the store's manifest, unless the store is another Region's. A Region that was founded
 /// again under the same name must not displace the backups of the lost one.
-async fn check_region(
-    store: &Store,
+fn check_region(
+    (store, catalog): (&Store, &StoreCatalog),
     known: Option<Manifest>,
     header: &Header,
 ) -> Result<Manifest, Failure> {
     let is_own = match &known {
         Some(manifest) => manifest.region_id == header.region_id,
-        None => layout::snapshots(store).await?.iter().all(|one| one.is_of(&header.region_id)),
+        None => catalog.snapshots().iter().all(|one| one.object.is_of(&header.region_id)),
     };
     if is_own {
         return Ok(known.unwrap_or_else(|| Manifest::new(header)));

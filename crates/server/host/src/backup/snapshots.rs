@@ -20,8 +20,6 @@ const PIECE_TIMEOUT: Duration = Duration::from_secs(60);
 /// A node can stop in the middle of a snapshot, or be taking another one.
 const ATTEMPTS: u32 = 3;
 const PAUSE: Duration = Duration::from_secs(1);
-/// A node reads the rows within this time after it has dated its snapshot.
-pub const SAME_MOMENT_MS: i64 = 60_000;
 
 /// A complete snapshot that is not stored yet.
 pub struct Received {
@@ -89,22 +87,4 @@ pub async fn read(
         }
     };
     Ok(checked.and_then(|read| snapshot.check_name(&read.0).map(|()| read)))
-}
-
-/// Returns whether a snapshot has more changes than the next one. That can happen if two nodes take
-/// theirs at the same moment.
-pub async fn has_overtaken(
-    store: &Store,
-    earlier: &StoredSnapshot,
-    next: &StoredSnapshot,
-) -> Result<bool, Failure> {
-    if next.taken_ms - earlier.taken_ms > SAME_MOMENT_MS {
-        return Ok(false);
-    }
-    let (Ok((earlier, _)), Ok((next, _))) = (read(store, earlier).await?, read(store, next).await?)
-    else {
-        return Ok(false);
-    };
-    let number = |header: &Header| header.position().map(|it| it.number);
-    Ok(earlier.history == next.history && number(&earlier) > number(&next))
 }

@@ -1,110 +1,151 @@
-//! Reads all that a store has for a restore besides its base: the ends of its histories, and the last
+//! Finds all that stores have for a restore besides its base: the ends of their histories, and the last
 //! audit records.
 
 use std::collections::BTreeMap;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::rc::Rc;
 
-use keyward_node::{StoreContents, StoredEnd};
-use keyward_object_store::{Store, file_failure};
+use keyward_node::{FetchedEnd, StoreContents, StoredEnd};
+use keyward_object_store::Store;
 use keyward_snapshot::Header;
+use keyward_state::{Place, sort_by_rank};
 use keyward_terminal::Failure;
-use keyward_terminal::output::errln;
 
+use super::catalog::{Snapshot, StoreCatalog, Trust};
 use super::chain::{Chain, Choice, Gaps};
 use super::contents::{Contents, fetch_trail};
-use super::layout::{StoredSnapshot, Trails};
-use super::lineage::{End, Lineage};
+use super::earlier;
+use super::layout::Trails;
 
 /// How far a store's clock may be behind that of the node which took the snapshot.
 const STORE_CLOCK_BEHIND_MS: i64 = 3_600_000;
 
-pub fn download_directory() -> Result<tempfile::TempDir, Failure> {
-    tempfile::TempDir::with_prefix("keyward-restore-")
-        .map_err(file_failure("create a directory in", &std::env::temp_dir()))
+/// A store that a restore reads.
+pub struct StoreSource {
+    pub store: Store,
+    pub contents: Contents,
 }
 
-/// `base` describes the state that is restored. `fetched` is a snapshot that the restore has already,
-/// with all its parts.
+impl StoreSource {
+    pub async fn read(store: Store) -> Result<Rc<Self>, Failure> {
+        Ok(Rc::new(Self { contents: Contents::read(&store, Trust::Headers).await?, store }))
+    }
+
+    pub fn with_catalog(&self) -> (&Store, &StoreCatalog) {
+        (&self.store, &self.contents.catalog)
+    }
+
+    pub fn newest(&self) -> Option<&Snapshot> {
+        self.contents.catalog.snapshots().last()
+    }
+
+    /// Fails unless the store is that of the Region, or is empty.
+    pub fn check_region(&self, region_id: &str) -> Result<(), Failure> {
+        let snapshots = self.contents.catalog.snapshots();
+        let is_own = match &self.contents.manifest {
+            Some(manifest) => manifest.region_id == region_id,
+            None => snapshots.is_empty() || snapshots.iter().any(|it| it.object.is_of(region_id)),
+        };
+        is_own.then_some(()).ok_or_else(|| {
+            Failure::new(format!("{} has the backups of another Region", self.store.url("")))
+                .next("name the store that this Region's `keyward backup run` had as --to")
+        })
+    }
+
+    /// Returns whether a restore must report a snapshot without a standing as a loss.
+    pub fn may_be_an_end(&self, snapshot: &Snapshot) -> bool {
+        let kept = self.contents.manifest.as_ref().map(|manifest| &manifest.kept);
+        kept.is_some_and(|kept| kept.contains(&snapshot.object.object.name))
+            || self.newest().is_some_and(|newest| std::ptr::eq(newest, snapshot))
+    }
+
+    async fn download(&self, name: &str, path: PathBuf) -> FetchedEnd {
+        let written = async {
+            let choice = Choice { name: Some(name), at: None };
+            Chain::find(self.with_catalog(), choice, &path).await?.write(&path, Gaps::Stop).await
+        };
+        match written.await {
+            Ok(joined) => FetchedEnd { file: Some(path), flaw: joined.gap },
+            Err(failure) => FetchedEnd { file: None, flaw: Some(failure.message().to_owned()) },
+        }
+    }
+}
+
+/// Sorts stores by their last states, the newest first.
+pub fn sort(stores: &mut [Rc<StoreSource>]) {
+    let history = |source: &StoreSource| Some(source.newest()?.standing?.history);
+    let number = |source: &StoreSource| {
+        let parts =
+            source.contents.catalog.last_parts().filter(|it| Some(it.history) == history(source));
+        parts.map(|part| part.end.number).chain(source.newest().map(Snapshot::number)).max()
+    };
+    sort_by_rank(stores, |it| it.newest().map_or((None, i64::MIN), |it| (it.rank(), it.taken_ms)));
+    stores.reverse();
+    let newest = stores.first().and_then(|source| history(source));
+    stores.sort_by_key(|it| std::cmp::Reverse((history(it) == newest).then(|| number(it))));
+}
+
+fn unreadable(name: &str, places: Vec<Place>, is_newest: bool, why: &str) -> StoredEnd {
+    let why = why.to_owned();
+    let fetch = move || -> keyward_env::LocalBoxFuture<'static, _> {
+        Box::pin(std::future::ready(FetchedEnd { file: None, flaw: Some(why.clone()) }))
+    };
+    StoredEnd { name: name.to_owned(), places, is_newest, fetch: Box::new(fetch) }
+}
+
+/// `stores` are sorted. `base` describes the state that is restored. `fetched` is a snapshot that the restore
+/// has already, with all its parts.
 pub async fn read(
-    store: &Store,
-    (base, fetched): (&Header, Option<&StoredSnapshot>),
+    stores: &[Rc<StoreSource>],
+    (base, fetched): (&Header, Option<&Snapshot>),
     downloads: &Path,
 ) -> Result<StoreContents, Failure> {
-    let (Contents { manifest, snapshots, trails }, url) =
-        (Contents::read(store).await?, store.url(""));
-    let newest = snapshots.iter().rfind(|snapshot| snapshot.is_of(&base.region_id));
-    let is_foreign = match &manifest {
-        Some(manifest) => manifest.region_id != base.region_id,
-        None => newest.is_none() && !snapshots.is_empty(),
-    };
-    if is_foreign {
-        return Err(Failure::new(format!("{url} has the backups of another Region"))
-            .next("pass --store what this Region's `keyward backup run` had as --to"));
-    }
-    let (mut known, kept) = manifest.map(|it| (it.lineage, it.kept)).unwrap_or_default();
-    let Lineage { ends, unplaced, orphans } =
-        Lineage::read(store, &base.region_id, &mut known).await?;
-    let newest_ms = newest.map(|it| it.taken_ms);
-    let is_newest = |snapshot: &StoredSnapshot| Some(snapshot.taken_ms) == newest_ms;
-    let mut found = StoreContents { url, newest_ms, ..StoreContents::default() };
-    for end in ends.iter().filter(|end| fetched.is_none_or(|it| it.name() != end.snapshot.name())) {
-        let is_newest = is_newest(&end.snapshot);
-        if is_needed(end, base, is_newest) {
-            found.ends.push(download(store, end, is_newest, downloads).await);
+    let urls: Vec<_> = stores.iter().map(|source| source.store.url("")).collect();
+    let mut found = StoreContents { url: urls.join(" and "), ..StoreContents::default() };
+    for (number, source) in stores.iter().enumerate() {
+        source.check_region(&base.region_id)?;
+        let (store, catalog) = source.with_catalog();
+        let downloads = downloads.join(number.to_string());
+        std::fs::create_dir(&downloads).map_err(Failure::from_error)?;
+        for (at, end) in catalog.ends(store, &base.region_id).await.into_iter().enumerate() {
+            let (name, places) = (end.snapshot.object.name().to_owned(), end.places());
+            let is_newest = (number, at) == (0, 0);
+            found.newest_ms = found.newest_ms.or(Some(end.snapshot.taken_ms));
+            let is_known = |it: &StoredEnd| !places.is_empty() && it.places == places;
+            if fetched.is_some_and(|it| std::ptr::eq(it, end.snapshot))
+                || found.ends.iter().any(is_known)
+            {
+                continue;
+            }
+            if let Some(why) = catalog.unreadable.get(&name) {
+                match source.may_be_an_end(end.snapshot) {
+                    true => found.ends.push(unreadable(&name, places, is_newest, why)),
+                    false => found.unread_snapshots.push(why.clone()),
+                }
+                continue;
+            }
+            if places.is_empty() {
+                let is_needed = earlier::is_needed(end.snapshot, base, at == 0);
+                if !is_needed.map_err(|warning| found.guesses.push(warning)).unwrap_or(false) {
+                    continue;
+                }
+            }
+            let (source, path, own) = (Rc::clone(source), downloads.join(&name), name.clone());
+            let fetch = move || -> keyward_env::LocalBoxFuture<'static, _> {
+                let (source, path, name) = (Rc::clone(&source), path.clone(), own.clone());
+                Box::pin(async move { source.download(&name, path).await })
+            };
+            found.ends.push(StoredEnd { name, places, is_newest, fetch: Box::new(fetch) });
         }
-    }
-    let unreadable = |name: &str, is_newest, why: String| StoredEnd {
-        name: name.to_owned(),
-        positions: Vec::new(),
-        is_newest,
-        file: None,
-        flaw: Some(why),
-    };
-    for (snapshot, why) in unplaced {
-        if is_newest(&snapshot) || kept.contains(&snapshot.object.name) {
-            found.ends.push(unreadable(snapshot.name(), is_newest(&snapshot), why.to_string()));
-        } else {
-            found.unread_snapshots.push(why.to_string());
+        if let Some(part) = catalog.later_orphan(store).await {
+            let place = Place { history: part.history, position: part.end, stretch: None };
+            found.ends.push(unreadable(&part.name, vec![place], true, "its snapshot is missing"));
         }
+        let trails = source.contents.trails.clone();
+        let trails = read_trails(store, trails, base, &downloads, &mut found).await;
+        found.trails.push(trails);
     }
-    // Earlier ones are left from a snapshot that a person has deleted.
-    for part in orphans.into_iter().filter(|part| Some(part.taken_ms) > newest_ms) {
-        let end = unreadable(&part.name, true, "its snapshot is missing".to_owned());
-        found.ends.push(StoredEnd { positions: vec![part.end], ..end });
-    }
-    read_trails(store, trails, base, downloads, &mut found).await;
     Ok(found)
-}
-
-/// Returns whether an end may have something that the base lacks.
-fn is_needed(end: &End, base: &Header, is_newest: bool) -> bool {
-    if !end.positions.is_empty() {
-        return base.position().is_none_or(|at| !end.positions.contains(&at));
-    }
-    // Before Region version 11, nothing says whether an earlier history was merged. Here times decide.
-    if end.history != base.history && !is_newest {
-        errln!(
-            "warning: {} ends an earlier history from before Region version 11. Unless it was restored \
-             or merged, it may have further keys and revocations: fetch it, and pass it as --merge",
-            end.snapshot.name()
-        );
-        return false;
-    }
-    end.snapshot.taken_ms > base.taken_ms
-}
-
-async fn download(store: &Store, end: &End, is_newest: bool, downloads: &Path) -> StoredEnd {
-    let (name, positions) = (end.snapshot.name().to_owned(), end.positions.clone());
-    let path = downloads.join(&name);
-    let written = async {
-        let chain = Chain::find(store, Choice { name: Some(&name), at: None }, &path).await?;
-        chain.write(&path, Gaps::Stop).await
-    };
-    let (file, flaw) = match written.await {
-        Ok(joined) => (Some(path), joined.gap),
-        Err(failure) => (None, Some(failure.message().to_owned())),
-    };
-    StoredEnd { name, positions, is_newest, file, flaw }
 }
 
 /// Finds the trails. From S3, downloads the end of each.
@@ -114,12 +155,13 @@ async fn read_trails(
     base: &Header,
     downloads: &Path,
     found: &mut StoreContents,
-) {
+) -> Vec<PathBuf> {
+    let mut directories = Vec::new();
     let since_ms = base.taken_ms.saturating_sub(STORE_CLOCK_BEHIND_MS);
     for (name, mut files) in trails {
         let Some(last) = files.keys().next_back().copied() else { continue };
         if let Some(directory) = store.local_path(&name.folder()) {
-            found.trails.push(directory);
+            directories.push(directory);
             continue;
         }
         let recent = files.iter().find(|(_, file)| file.modified.0 >= since_ms).map(|(at, _)| *at);
@@ -130,6 +172,7 @@ async fn read_trails(
                 Err(why) => found.unread_records.push((why.message().to_owned(), recent.is_some())),
             }
         }
-        found.trails.extend(is_read.then_some(directory));
+        directories.extend(is_read.then_some(directory));
     }
+    directories
 }

@@ -1,82 +1,105 @@
-//! `keyward cluster recover --store`: compares the survivor with a store before the recovery.
+//! `keyward cluster recover --store`. If the store has what the survivor lacks, both are restored instead.
+
+use std::ffi::OsString;
+use std::path::PathBuf;
 
 use clap::Args;
 use keyward_node::RecoverArgs;
-use keyward_object_store::S3Options;
-use keyward_terminal::output::errln;
+use keyward_object_store::{S3Options, file_failure};
+use keyward_terminal::output::{Format, errln};
 use keyward_terminal::{ConnectArgs, Failure};
 
-use super::lineage::Lineage;
-use super::manifest::Manifest;
+use super::restore::{Restore, Wanted, parse_options};
+use super::sources::StoreSource;
 
 /// The options of `keyward cluster recover`.
 #[derive(Args)]
 pub struct RecoverWithStore {
     #[command(flatten)]
     recover: RecoverArgs,
-    /// The store of `keyward backup run`: a directory, or s3://BUCKET/PREFIX. The command then fails if
-    /// the store has changes that this node lacks
+    /// A store of `keyward backup run`: a directory, or s3://BUCKET/PREFIX. If it has changes that this
+    /// node lacks, the command restores the store and merges this node. Can be given several times
     #[arg(long, value_name = "STORE")]
-    store: Option<String>,
+    store: Vec<String>,
+    /// The Region's recovery key, if this node's root does not open the store
+    #[arg(long, value_name = "FILE", requires = "store")]
+    recovery_key: Vec<PathBuf>,
     #[command(flatten)]
     s3: S3Options,
 }
 
 impl RecoverWithStore {
-    /// Returns the options of the recovery, unless it would lose what the store has.
-    pub async fn checked(self, connect: &ConnectArgs) -> Result<RecoverArgs, Failure> {
-        let Some(location) = &self.store else { return Ok(self.recover) };
-        let (store, survivor) =
-            (super::open(connect, location, &self.s3)?, self.recover.read_survivor().await?);
-        let (state, url) = (survivor.state(), store.url(""));
-        let mut known = Manifest::read(&store).await?.map(|it| it.lineage).unwrap_or_default();
-        let lineage = Lineage::read(&store, &hex::encode(state.region_id()), &mut known).await?;
-        let history = hex::encode(state.history_id());
-        let own = lineage.ends.iter().find(|end| end.history == history);
-        let Some((end, position)) = own.and_then(|end| Some((end, end.positions.first()?))) else {
-            return Err(Failure::new(format!(
-                "{url} has no backup of this node's history from Region version 11 or later, so \
-                 nothing was compared or changed"
-            ))
-            .next("pass --store what this Region's `keyward backup run` had as --to, or omit it"));
+    pub async fn run(self, connect: &ConnectArgs, format: Format) -> Result<(), Failure> {
+        let Some(lacked) = self.lacked(connect).await? else {
+            return keyward_node::recover(self.recover, format).await;
         };
-        if let Some((_, why)) =
-            lineage.unplaced.iter().find(|it| it.0.taken_ms > end.snapshot.taken_ms)
-        {
-            return Err(Failure::new(format!(
-                "a later snapshot cannot be compared: {}",
-                why.message()
-            ))
-            .next("remove that cause, or omit --store"));
+        if format == Format::Table {
+            errln!(
+                "{lacked} has changes that this node lacks. So a recovery restores that, and merges this node."
+            );
         }
-        let restore_both = format!(
-            "restore both instead: move this node's data directory aside, and run `keyward backup \
-             restore --from {location} --merge THAT_DIRECTORY`"
-        );
-        // The journal forgets its oldest entries.
-        let is_forgotten = survivor.passed().first().is_some_and(|it| position.number < it.number);
-        if !is_forgotten && !survivor.passed().contains(position) {
-            return Err(Failure::new(format!(
-                "{url} has changes that this node lacks, so nothing was changed: the store ends at \
-                 change {}, and this node at {}",
-                position.number,
-                state.journal().head().number
-            ))
-            .next(restore_both));
+        let Some((config, data)) = self.recover.confirmed(format).await? else { return Ok(()) };
+        let mut aside = OsString::from(data.components().as_path());
+        aside.push(".before-recovery");
+        let aside = PathBuf::from(aside);
+        let record = Some(aside.join("roots.toml")).filter(|_| data.join("roots.toml").exists());
+        let options = [("--config", config), ("--merge", aside.clone())].into_iter();
+        let options = options.chain(record.map(|file| ("--roots-of", file)));
+        let options =
+            options.chain(self.recovery_key.iter().map(|it| ("--recovery-key", it.clone())));
+        let args = parse_options(options.map(|(option, path)| (option, path.into())))?;
+        let stores = self.store.iter().map(|location| super::open(connect, location, &self.s3));
+        let restore =
+            Restore { args, stores: stores.collect::<Result<_, _>>()?, wanted: Wanted::default() };
+        // This fails if the new name is that of a directory with files.
+        std::fs::rename(&data, &aside).map_err(|error| {
+            file_failure(&format!("move {} to", data.display()), &aside)(error).next(
+                "move its content to another directory, and run `keyward backup restore --from STORE \
+                 --from THAT_DIRECTORY`",
+            )
+        })?;
+        if format == Format::Table {
+            errln!("The node's former data stays in {}.\n", aside.display());
         }
-        let is_known = |at: &_| state.includes(*at) || survivor.passed().contains(at);
-        let mut others = lineage.ends.iter().filter(|end| end.history != history);
-        if let Some(end) =
-            others.find(|end| !end.positions.is_empty() && !end.positions.iter().any(is_known))
-        {
-            return Err(Failure::new(format!(
-                "{url} has another history that this node has not merged, so nothing was changed: it \
-                 ends with {}",
-                end.snapshot.name()
-            ))
-            .next(restore_both));
+        let restored = restore.run(connect, Some(format), &std::env::temp_dir()).await;
+        if restored.is_err() {
+            std::fs::rename(&aside, &data).map_err(file_failure("move back", &aside))?;
         }
-        errln!("This node has all changes that {url} has.");
-        Ok(self.recover)
+        restored.map(drop)
+    }
+
+    /// Returns the first end of the stores that the survivor lacks.
+    async fn lacked(&self, connect: &ConnectArgs) -> Result<Option<String>, Failure> {
+        if self.store.is_empty() {
+            return Ok(None);
+        }
+        let survivor = self.recover.read_survivor().await?;
+        let region_id = hex::encode(survivor.state().region_id());
+        let mut lacked = None;
+        for location in &self.store {
+            let source = StoreSource::read(super::open(connect, location, &self.s3)?).await?;
+            source.check_region(&region_id)?;
+            let (store, catalog) = source.with_catalog();
+            let ends = catalog.ends(store, &region_id).await;
+            if ends.iter().all(|end| end.place.is_none()) {
+                return Err(Failure::new(format!(
+                    "{} has no backup from Region version 11 or later, so nothing was compared or changed",
+                    store.url("")
+                ))
+                .next("pass --store what this Region's `keyward backup run` had as --to, or omit it"));
+            }
+            let has = |place| survivor.has_passed(&place) || survivor.state().includes(&place);
+            let end = ends.iter().find(|end| match end.place {
+                Some(_) => !end.places().into_iter().any(has),
+                None => end.snapshot.standing.is_none() && source.may_be_an_end(end.snapshot),
+            });
+            let orphan = catalog.later_orphan(store).await.map(|part| &part.name);
+            let name = end.map(|end| &end.snapshot.object.object.name).or(orphan);
+            lacked = lacked.or(name.map(|name| store.url(name)));
+        }
+        if lacked.is_none() {
+            errln!("This node has all changes that {} has.", self.store.join(" and "));
+        }
+        Ok(lacked)
     }
 }

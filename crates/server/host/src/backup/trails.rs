@@ -11,7 +11,7 @@ use keyward_client::Client;
 use keyward_commands::audit::remote::{NodeRecords, RegionHeads, about_node};
 use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
-use keyward_object_store::{Existing, Object, Store};
+use keyward_object_store::{Object, Store};
 use keyward_proto::v1;
 use keyward_snapshot::AuditPosition;
 use keyward_terminal::Failure;
@@ -254,7 +254,7 @@ impl NodeCopy<'_> {
     async fn store_segment(&mut self, segment: SegmentCopy, records: u64) -> Result<(), Failure> {
         let (file, bytes) = segment.finish().map_err(Failure::from_error)?;
         let name = format!("{}/{file}", self.name.folder());
-        self.store.put(&name, &bytes, Existing::Keep).await?;
+        self.store.put(&name, &bytes).await?;
         self.report.audit_records += records;
         Ok(())
     }

@@ -11,7 +11,8 @@ use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure, pem};
 use serde_json::{Value, json};
 
-use super::chain::{Gaps, join};
+use super::catalog::{Snapshot, Trust};
+use super::chain::{Gaps, Joined, join};
 use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
 use super::layout::{TrailName, newest_trail};
 use super::manifest::{Manifest, TrailRecord};
@@ -48,7 +49,8 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         true => Some(RegionHeads::fetch(&connect.operator()?).await?),
         false => None,
     };
-    let Contents { manifest, snapshots, trails } = Contents::read(&store).await?;
+    let Contents { manifest, catalog, trails } = Contents::read(&store, Trust::Headers).await?;
+    let snapshots = catalog.snapshots();
     if snapshots.is_empty() && trails.is_empty() {
         return Err(nothing_in(&store, "backup"));
     }
@@ -57,24 +59,24 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     findings.extend(snapshots.is_empty().then(|| "the store has no snapshot".to_owned()));
     let authorities = Authorities { pinned, manifest: manifest.as_ref() };
     let (mut snapshot_rows, mut trail_rows, mut archived) = (Vec::new(), Vec::new(), Vec::new());
-    let (parts, mut newest) = (parts::select(&store, |_| true).await?, None);
-    for (number, snapshot) in (1..).zip(&snapshots) {
-        let next_ms = snapshots.get(number).map(|next| next.taken_ms);
-        if next_ms.is_some() && args.newest {
+    let (parts, mut newest) = (parts::select(&store, None, |_| true).await?, None);
+    for (number, listed) in (1..).zip(snapshots) {
+        let (snapshot, is_newest) = (&listed.object, number == snapshots.len());
+        if !is_newest && args.newest {
             continue;
         }
         let mut is_foreign = false;
         let read = match snapshots::read(&store, snapshot).await {
-            Err(failure) if is_archived(&failure) && next_ms.is_some() => {
+            Err(failure) if is_archived(&failure) && !is_newest => {
                 archived.push(snapshot.name().to_owned());
-                let known = [snapshot.name(), INCOMPLETE, &format_time(snapshot.taken_ms)];
+                let known = [snapshot.name(), INCOMPLETE, &format_time(listed.taken_ms)];
                 snapshot_rows.push(row_of(known.map(|it| json!(it)), SNAPSHOT_COLUMNS.len()));
                 continue;
             }
             read => read?,
         };
         let checked = read.and_then(|(header, trailer)| {
-            let signer = authorities.signer(&header, &trailer, next_ms.is_none());
+            let signer = authorities.signer(&header, &trailer, is_newest);
             is_foreign = signer.is_err() && trailer.verify_signature().is_ok();
             Ok((signer?, header))
         });
@@ -82,20 +84,26 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         let checked =
             checked.map_err(|why| findings.push(format!("{}: {why}", snapshot.name()))).ok();
         if let Some((_, header)) = &checked {
-            let own = parts.iter().filter(|part| match next_ms {
-                Some(next_ms) => part.follows(header) && part.taken_ms < next_ms,
-                None => part.is_later_than(header),
-            });
+            let last = catalog.successor(listed).map_or(u64::MAX, Snapshot::number);
+            let own = parts.iter().filter(|part| part.end.number <= last && part.follows(header));
             let own: Vec<_> = own.cloned().collect();
-            let joined =
-                join(&store, header.clone(), &own, Gaps::Stop, &mut std::io::sink()).await?;
+            let orphan = if is_newest { catalog.later_orphan(&store).await } else { None };
+            let sink = &mut std::io::sink();
+            let joined = match join(&store, header.clone(), (&own, orphan), Gaps::Stop, sink).await
+            {
+                Err(failure) if is_archived(&failure) && !is_newest => {
+                    archived.push(format!("parts of {}", snapshot.name()));
+                    Joined { header: header.clone(), gap: None, replaced: Vec::new() }
+                }
+                joined => joined?,
+            };
             findings.extend(joined.gap.into_iter().chain(joined.replaced));
             reached = Some(format_time(joined.header.taken_ms));
         }
         snapshot_rows.push(vec![
             json!(snapshot.name()),
             json!(if is_foreign { "unknown signer" } else { status(findings.len() == known) }),
-            json!(format_time(snapshot.taken_ms)),
+            json!(format_time(listed.taken_ms)),
             json!(checked.as_ref().map(|(signer, _)| signer)),
             json!(checked.as_ref().map(|(_, header)| header.has_recovery_key())),
             json!(reached),
@@ -163,7 +171,7 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         return Ok(());
     }
     Err(Failure::new(format!("the backups are not intact: {}", findings.join("; ")))
-        .next("see \"Verify\" in docs/operate/scheduled-backups.md"))
+        .next("see docs/operate/backups.md#verify"))
 }
 
 /// Returns a row of which only the first cells are known.

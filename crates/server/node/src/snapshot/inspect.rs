@@ -47,7 +47,7 @@ pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
         ("TakenBy", json!(header.node)),
         ("Version", json!(header.version)),
         ("Format", json!(keyward_snapshot::FORMAT)),
-        ("Schema", json!(header.schema)),
+        ("Schema", json!(header.region_version().number())),
         ("Keys", json!(header.keys)),
         ("KeysGone", json!(header.deleted_keys)),
         ("AuditEnds", audit_ends(&header.audit)),

@@ -20,7 +20,10 @@ use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
 pub use recovery::verify_signer;
-pub use restore::{LaterBackup, RestoreArgs, StoreContents, StoredEnd, restore};
+pub use restore::{
+    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, data_directory,
+    restore,
+};
 
 /// The commands of `keyward snapshot` that write or read a file. [`restore()`] is the other one.
 #[derive(Subcommand)]

@@ -35,9 +35,13 @@ pub struct TrustedKey {
 }
 
 impl RecoveryKeyArgs {
+    pub fn is_given(&self) -> bool {
+        !self.recovery_key.is_empty()
+    }
+
     /// Reads the keys, if any is given.
     pub fn read(&self, connect: &ConnectArgs) -> Result<Option<TrustedKey>, Failure> {
-        if self.recovery_key.is_empty() {
+        if !self.is_given() {
             return Ok(None);
         }
         keyward_hsm::harden_process().map_err(Failure::from_error)?;

@@ -1,4 +1,4 @@
-//! `keyward snapshot restore`: creates a Region again from its backup. What becomes of the state is
+//! The one planner of all restores, which creates a Region again from its backup. What becomes of the state is
 //! decided by [`keyward_state::restore`].
 //!
 //! * `plan.rs` works out the result, and changes nothing. It reads `sources.rs`, `ends.rs` and
@@ -25,9 +25,10 @@ use keyward_snapshot::Header;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
-pub use self::ends::StoredEnd;
+pub use self::ends::{FetchedEnd, StoredEnd};
 use self::plan::Plan;
 use self::report::Report;
+pub use self::sources::data_directory;
 use super::RootsArgs;
 use super::content::open;
 use super::recovery::RecoveryKeyArgs;
@@ -57,7 +58,7 @@ pub struct RestoreArgs {
     /// keys and key material are restored too, and what it has deleted or revoked stays so. Can be
     /// given several times
     #[arg(long, visible_alias = "merge", value_name = "DIR|FILE")]
-    tombstones: Vec<PathBuf>,
+    pub tombstones: Vec<PathBuf>,
     /// Restore this key, although it was deleted after the backup. Can be given several times
     #[arg(long, value_name = "KEY")]
     resurrect: Vec<KeyId>,
@@ -89,17 +90,19 @@ pub struct LaterBackup {
     pub with_gaps: Option<(PathBuf, String)>,
 }
 
-/// What a backup store has of the Region.
+/// What backup stores have of the Region.
 #[derive(Default)]
 pub struct StoreContents {
-    /// The store's path or URL.
+    /// Their paths or URLs.
     pub url: String,
     /// When the newest snapshot was taken.
     pub newest_ms: Option<i64>,
-    /// The ends of its histories, the newest first, except one that the restore has already.
+    /// The ends of their histories, the newest first, except one that the restore has already.
     pub ends: Vec<StoredEnd>,
-    /// Directories with the audit records since the snapshot, one for each trail.
-    pub trails: Vec<PathBuf>,
+    /// Directories with the audit records since the snapshot, one for each trail of each store.
+    pub trails: Vec<Vec<PathBuf>>,
+    /// Where times had to stand in for the lineage.
+    pub guesses: Vec<String>,
     /// Why snapshots could not be read whose history is unknown.
     pub unread_snapshots: Vec<String>,
     /// Why files of the trails could not be read, and whether each is from after the snapshot.
@@ -111,18 +114,34 @@ impl RestoreArgs {
     pub fn header(&self) -> Result<Header, Failure> {
         Ok(open(&self.file, "reading")?.header().clone())
     }
+
+    /// Returns whether a recovery key is to open the snapshot.
+    #[must_use]
+    pub fn has_recovery_key(&self) -> bool {
+        self.recovery.is_given()
+    }
 }
 
-/// Shows the plan of a restore, and carries it out.
+/// What a restore has brought back.
+pub struct Restored {
+    /// The number of keys.
+    pub keys: u64,
+    /// The snapshots that end the histories which it has merged.
+    pub merged: Vec<String>,
+    /// Why it could not merge others.
+    pub unmerged: Vec<String>,
+}
+
+/// Carries out a restore. With a `format`, it shows the plan and the result.
 pub async fn restore(
     connect: &ConnectArgs,
-    format: Format,
+    format: Option<Format>,
     args: &RestoreArgs,
     store: Option<&StoreContents>,
-) -> Result<(), Failure> {
+) -> Result<Restored, Failure> {
     let (plan, offline_hsm) = Plan::make(connect, args, store).await?;
-    let report = Report { format, args, store, plan: &plan };
-    report.print_plan();
+    let report = format.map(|format| Report { format, args, store, plan: &plan });
+    report.iter().for_each(Report::print_plan);
     if let (true, Some((_, why))) = (args.refuse_losses, &args.later.with_gaps) {
         return Err(Failure::new(format!("changes are lost: {why}"))
             .next("use an intact copy of the store, or restore without --refuse-losses"));
@@ -135,12 +154,17 @@ pub async fn restore(
         return Err(RestoreError::LosesKeys.into());
     }
     if args.refuse_losses && !plan.audit.damaged.is_empty() {
-        let why = plan.audit.damaged.into_values().collect::<Vec<_>>().join("; ");
+        let why = plan.audit.damaged.values().cloned().collect::<Vec<_>>().join("; ");
         return Err(Failure::new(format!("an audit trail may hide lost keys: {why}"))
             .next("use an intact copy of the trail, or restore without --refuse-losses"));
     }
     if !args.dry_run {
-        report.print_result(&install::install(args, &plan, offline_hsm).await?);
+        let moved_aside = install::install(args, &plan, offline_hsm).await?;
+        report.iter().for_each(|report| report.print_result(&moved_aside));
     }
-    Ok(())
+    Ok(Restored {
+        keys: plan.result.key_count() as u64,
+        merged: plan.ends.merged.clone(),
+        unmerged: plan.ends.unmerged.iter().map(ToString::to_string).collect(),
+    })
 }

@@ -123,8 +123,7 @@ impl<E: Env> Node<E> {
                 let command = Command::RecordDiskCounters { counters };
                 let mut id = [0; 16];
                 self.env.entropy().fill(&mut id);
-                let envelope =
-                    Envelope { id, time: Timestamp(0), command, call: None, author: None };
+                let envelope = Envelope::new(id, Timestamp(0), command);
                 let timeout = Duration::from_millis(self.config.timers.lease_ttl_ms);
                 if let Err(error) = self.propose(envelope, timeout).await {
                     tracing::debug!(%error, "failed to record disk counters; retrying in a minute");

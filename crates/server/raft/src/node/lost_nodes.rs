@@ -44,8 +44,7 @@ impl<E: Env> Node<E> {
                 let command = Command::Recover { history, lost };
                 // The command has the id of the recovery. So it takes effect only once, even if it
                 // is proposed again.
-                let envelope =
-                    Envelope { id: history, time: Timestamp(0), command, call: None, author: None };
+                let envelope = Envelope::new(history, Timestamp(0), command);
                 let timeout = Duration::from_millis(self.config.timers.lease_ttl_ms);
                 if self.propose(envelope, timeout).await.is_ok() {
                     self.is_recovery_recorded.store(true, Ordering::Relaxed);

@@ -164,11 +164,11 @@ impl<E: Env> Node<E> {
             }
             None => return None,
         };
-        Some(Envelope { id, time, command: Command::Time(command), call: None, author: None })
+        Some(Envelope::new(id, time, Command::Time(command)))
     }
 
     pub(super) async fn write_jump(&self, jump: Envelope, timeout: Duration) -> bool {
-        let write = self.raft.client_write(Proposal(Arc::new(jump)));
+        let write = self.raft.client_write(self.as_writer(jump));
         matches!(self.env.timeout(timeout, write).await, Some(Ok(_)))
     }
 }

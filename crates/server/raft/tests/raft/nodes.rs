@@ -87,7 +87,7 @@ fn envelope(id: u64) -> Envelope {
     bytes[..8].copy_from_slice(&id.to_be_bytes());
     let key = KeyId::from_random([1; 16]);
     let command = Command::SetDescription { key, description: "d".repeat(40) };
-    Envelope { id: bytes, time: Timestamp(0), command, call: None, author: None }
+    Envelope::new(bytes, Timestamp(0), command)
 }
 
 /// Starts nodes 1 and 2. Node 1 has initialized a Region of its own.

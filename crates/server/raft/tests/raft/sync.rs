@@ -76,13 +76,7 @@ async fn start(log: Arc<dyn Store>, state: Arc<dyn Store>) -> Arc<Node<RealEnv>>
 /// the rejection is its outcome.
 fn envelope(id: u8) -> Envelope {
     let key = keyward_model::KeyId::from_random([1; 16]);
-    Envelope {
-        id: [id; 16],
-        time: Timestamp(0),
-        command: Command::CancelDeletion { key },
-        call: None,
-        author: None,
-    }
+    Envelope::new([id; 16], Timestamp(0), Command::CancelDeletion { key })
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -273,13 +273,7 @@ mod tests {
         let mut commands = 0;
         let mut run = |state: &mut State, command| {
             commands += 1;
-            let envelope = Envelope {
-                id: [commands; 16],
-                time: Timestamp(0),
-                command,
-                call: None,
-                author: None,
-            };
+            let envelope = Envelope::new([commands; 16], Timestamp(0), command);
             apply(state, &mut Batch::default(), &envelope).unwrap();
         };
         let [app, other]: [PrincipalArn; 2] = ["app", "other"]

@@ -123,7 +123,7 @@ impl<E: Env> Analyses<E> {
             state.audit_chains().keys().chain(state.lost.keys()).copied().collect();
         for former in known.into_iter().filter(|other| !self.host.node.has_member(*other)) {
             let why = format!("only operators can read the records of the former node {former}");
-            let removed = state.removed_by(former).filter(|_| !state.lost.contains_key(&former));
+            let removed = state.removed_by(former);
             gaps.push(Gap::new(GapKind::FormerMember, former, why).during(None, removed));
         }
         gaps.retain(|gap| gap.overlaps(since, until));

@@ -65,6 +65,7 @@ impl<E: Env> Cluster<E> {
         }
         let state = call.state;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        self.until_registered(call.deadline).await?;
         let mut id = [0; 16];
         self.host.entropy.fill(&mut id);
         let by = call.caller.principal.clone();
@@ -96,6 +97,19 @@ impl<E: Env> Cluster<E> {
                 false => Vec::new(),
             },
         })
+    }
+
+    /// Waits until this node has registered its key, as it does soon after a restore. A machine that accepts
+    /// only the keys in its invitation would otherwise accept no member.
+    async fn until_registered(&self, deadline: Duration) -> Result<(), KmsError> {
+        let node = &self.host.node;
+        let is_known =
+            |it: &State| !it.checks_node_keys(node.id()) || it.node_key(node.id()).is_some();
+        if node.wait_for(self.host.remaining(deadline) / 2, is_known).await {
+            return Ok(());
+        }
+        let why = "this node has not registered its certificate yet: try again";
+        Err(KmsError::new(ErrorCode::DependencyTimeoutException, why))
     }
 
     /// Rejects a machine that the leader would not add, before it uses up its invitation.

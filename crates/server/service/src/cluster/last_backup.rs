@@ -1,6 +1,7 @@
 //! Records that a job has stored a backup. A Region that loses this record has old disks.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
@@ -109,7 +110,8 @@ impl<E: Env> Cluster<E> {
     }
 
     /// Compares the state with what a job remembers from the time `stored`: a part of this history that
-    /// ends at `position`, or else a record.
+    /// ends at `position`, or else a record. From Region version 18 on, only the jobs of earlier releases
+    /// ask this, and later ones [report their store](Self::report_store).
     pub async fn check_last_backup(
         &self,
         call: OperatorCall,
@@ -137,6 +139,11 @@ impl<E: Env> Cluster<E> {
         if stored >= self.started || began.is_some_and(|began| began >= self.started.0) {
             return Ok(SinceBackup::Returned);
         }
+        self.leave_old_disks(call.deadline).await.map(|()| SinceBackup::BeganHistory)
+    }
+
+    /// Begins a history, because a backup has what this Region has lost.
+    pub(super) async fn leave_old_disks(&self, deadline: Duration) -> Result<(), KmsError> {
         let mut history = [0; 16];
         self.host.entropy.fill(&mut history);
         tracing::error!(
@@ -144,7 +151,6 @@ impl<E: Env> Cluster<E> {
             "a backup job has recorded a backup that this Region lacks, so this Region's disks are \
              not the latest. Starting a new history"
         );
-        self.host.change(call.deadline, Command::BeginHistory { history }).await?;
-        Ok(SinceBackup::BeganHistory)
+        self.host.change(deadline, Command::BeginHistory { history }).await.map(drop)
     }
 }

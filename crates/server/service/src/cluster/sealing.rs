@@ -7,7 +7,7 @@ use keyward_env::Env;
 use keyward_hsm::{FileSealer, Hsm, SealedToken};
 use keyward_model::{KmsError, NodeId, Timestamp};
 use keyward_raft::StatePosition;
-use keyward_snapshot::{Header, Recovery, SignedHead, SnapshotError, WriteSummary, Writer};
+use keyward_snapshot::{Branch, Header, Recovery, SignedHead, SnapshotError, WriteSummary, Writer};
 use keyward_state::{RecoveryKey, RegionSummary, State};
 use rcgen::{CertificateParams, KeyPair, SigningKey};
 
@@ -124,7 +124,8 @@ impl Sealing {
             taken_ms: self.taken.0,
             node: self.node,
             version: env!("CARGO_PKG_VERSION").to_owned(),
-            schema: summary.region.version.number(),
+            schema: 0,
+            later_schema: None,
             keys: summary.keys,
             deleted_keys: summary.deleted_keys,
             audit: Vec::new(),
@@ -136,9 +137,14 @@ impl Sealing {
             file_key: String::new(),
             recovery: None,
             journal: None,
+            lineage: summary
+                .lineage
+                .as_ref()
+                .map(|it| Branch { rank: it.rank, stretch: it.stretch }),
             authorities: Vec::new(),
             audit_heads: Vec::new(),
         };
+        header.set_region_version(summary.region.version);
         header.seal_with(&sealer.sealed, &self.file_key);
         Ok(header)
     }

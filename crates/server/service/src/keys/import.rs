@@ -78,8 +78,7 @@ impl<E: Env> Keys<E> {
         let command = Command::ImportMaterial { key: key.id, material, token, options };
         // A rejected command stays in the Raft log. Try it on a copy of the state first, so that
         // wrong material does not reach any disk.
-        let trial =
-            Envelope { id: [0; 16], time: ctx.state.date(), command, call: None, author: None };
+        let trial = Envelope::new([0; 16], ctx.state.date(), command);
         keyward_state::apply(&mut ctx.state.clone(), &mut Batch::default(), &trial)?;
         self.host.change(ctx.deadline, trial.command).await?;
         Ok(ImportKeyMaterialResponse { key_id: arn.as_str().to_owned(), key_material_id })

@@ -43,7 +43,7 @@ fn known_trail(state: &State, node: NodeId, is_member: bool) -> KnownTrail {
         committed: committed_heads(state, node),
         member_until: match is_member {
             true => state.last_head_time(node),
-            false => state.removed_by(node).filter(|_| !state.lost.contains_key(&node)),
+            false => state.removed_by(node),
         },
         crashes: crashes.map(|loss| loss.wall_until).collect(),
     }

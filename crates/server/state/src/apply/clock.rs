@@ -120,7 +120,7 @@ mod tests {
         let (mut state, mut batch) = (State::default(), Batch::default());
         let mut take = |time, command| {
             let (time, command) = (Timestamp(time), Command::Time(command));
-            let envelope = Envelope { id: [0; 16], time, command, call: None, author: None };
+            let envelope = Envelope::new([0; 16], time, command);
             Tx { now: state.time, state: &mut state, batch: &mut batch }.take_time(&envelope);
             (state.date().0, state.time.0)
         };

@@ -32,6 +32,16 @@ fn urgency(table: Table, key: &[u8]) -> Urgency {
     }
 }
 
+fn written(changes: &[Change]) -> impl Iterator<Item = (Table, &Vec<u8>, Urgency)> + Clone {
+    changes.iter().map(|change| match change {
+        Change::Put(table, key, _) | Change::Delete(table, key) => {
+            (*table, key, urgency(*table, key))
+        }
+        // Only totals of usage are removed in ranges.
+        Change::DeleteRange(table, key, _) => (*table, key, Urgency::Later),
+    })
+}
+
 /// What the journal must know of the state before a change.
 pub(crate) struct Before {
     rows: usize,
@@ -54,26 +64,27 @@ impl Tx<'_> {
     pub(crate) fn record_change(
         &mut self,
         before: &Before,
-        id: [u8; 16],
+        (id, writer): ([u8; 16], u64),
         author: Option<AuthoredChange>,
     ) {
         let scrubbed: Vec<_> =
             self.batch.scrubbed.drain(..).map(|id| id.bytes().to_vec()).collect();
-        let facts = self.state.region.as_ref();
+        let facts = self.state.region.clone();
         let Some(facts) = facts.filter(|it| it.version >= RegionVersion::JOURNAL) else { return };
-        let written = self.batch.changes[before.rows..].iter().map(|change| match change {
-            Change::Put(table, key, _) | Change::Delete(table, key) => {
-                (*table, key, urgency(*table, key))
-            }
-            // Only totals of usage are removed in ranges.
-            Change::DeleteRange(table, key, _) => (*table, key, Urgency::Later),
-        });
         let number = self.state.journal().changes.total + 1;
-        let is_urgent = written.clone().any(|(.., urgency)| urgency == Urgency::AtOnce);
+        let is_urgent =
+            written(&self.batch.changes[before.rows..]).any(|row| row.2 == Urgency::AtOnce);
         if !is_urgent && self.state.journal().awaited != number {
             return;
         }
         let mut journal = Journal::clone(self.state.journal());
+        let id = u128::from_be_bytes(id);
+        journal.mark = journal.mark.rotate_left(1) ^ (id >> 64) as u64 ^ id as u64;
+        if facts.version >= RegionVersion::STORE_RECORDS {
+            self.note_stretch(journal.mark, writer);
+            journal.stamp = journal.stamp.max(self.now);
+        }
+        let written = written(&self.batch.changes[before.rows..]);
         if number == 1 {
             self.count_earlier_materials(&mut journal);
         }
@@ -90,8 +101,6 @@ impl Tx<'_> {
         {
             journal.domain_keys_changed = number;
         }
-        let id = u128::from_be_bytes(id);
-        journal.mark = journal.mark.rotate_left(1) ^ (id >> 64) as u64 ^ id as u64;
         journal.changes.add(self.date());
         journal.counts =
             (self.state.key_count() as u64, self.state.keys.tombstones().size() as u64);
@@ -138,7 +147,10 @@ impl Tx<'_> {
             BackupCommand::SuspendKey { key, call } => self.suspend_key(*key, call.as_ref()),
             BackupCommand::ResumeKey(call) => self.resume_key(call),
             BackupCommand::RecordRetention(store, kept) => self.record_retention(store, *kept),
-            BackupCommand::RecordStore(record, passed) => self.record_store(record, passed),
+            BackupCommand::RecordStore { record, passed, rank } => {
+                self.record_store(record, passed);
+                self.raise_rank(*rank);
+            }
             BackupCommand::ForgetStore(store) => self.forget_store(store),
         }
         DONE

@@ -38,7 +38,7 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         None => tx.run_within_budgets(&envelope.command),
     };
     let author = tx.note_author(envelope, &outcome);
-    tx.record_change(&unchanged, envelope.id, author);
+    tx.record_change(&unchanged, (envelope.id, envelope.writer), author);
     tx.record_outcome(envelope.id, &outcome, recorded_at);
     outcome
 }

@@ -106,6 +106,11 @@ impl Tx<'_> {
         // `record_change` writes this row.
         let now = self.date();
         Arc::make_mut(&mut self.state.backups.journal).materials.add(now);
+        self.await_backup_of(key, material);
+    }
+
+    /// Under the rule, lets a material wait until a job has stored the running command.
+    pub(crate) fn await_backup_of(&mut self, key: KeyId, material: KeyMaterialId) {
         if self.state.backups.journal.is_required {
             let change = self.await_this_change();
             self.put_waiting(WaitingMaterial { key, material, change });

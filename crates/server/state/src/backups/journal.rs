@@ -92,8 +92,12 @@ pub struct Journal {
     /// The numbers of keys and of tombstones, so that nobody has to count rows.
     pub(crate) counts: (u64, u64),
     /// The states of earlier histories whose keys and revocations the Region has: those that restores
-    /// have taken or merged whole, and those that it is known to have passed.
+    /// have taken or merged whole, and those that it is known to have passed. For states of Region
+    /// version 18 or later, the lineage says more.
     pub restored: Vec<JournalPosition>,
+    /// The stamp of the last change.
+    #[serde(with = "codec::Since::<18>")]
+    pub(crate) stamp: Timestamp,
 }
 
 /// One change.
@@ -149,8 +153,15 @@ pub enum BackupCommand {
     ResumeKey(CallId),
     /// A job reports what the store with this path or URL keeps.
     RecordRetention(String, Retention),
-    /// A job reports its store, of whose ends the Region has passed these.
-    RecordStore(StoreRecord, Vec<JournalPosition>),
+    /// A job reports its store.
+    RecordStore {
+        /// What the Region remembers of it.
+        record: StoreRecord,
+        /// Its ends from before Region version 18 that the journal has now, and would forget.
+        passed: Vec<JournalPosition>,
+        /// A rank above those of its other histories.
+        rank: u64,
+    },
     /// An operator accepts the store with this path or URL as it is now.
     ForgetStore(#[serde(with = "codec::Requires::<18>")] String),
 }

@@ -1,7 +1,8 @@
-//! Backups: the journal, the backup rule, and what jobs report.
+//! Backups: the journal, the lineage, the backup rule, and what jobs report.
 
 mod apply;
 pub(crate) mod journal;
+pub(crate) mod lineage;
 pub(crate) mod reports;
 pub(crate) mod stores;
 
@@ -13,6 +14,7 @@ use keyward_model::{KeyId, KeyMaterialId};
 use rpds::RedBlackTreeMapSync;
 
 use self::journal::{Journal, WaitingMaterial};
+use self::lineage::StateLineage;
 use self::reports::{BackupRecord, Retention};
 use self::stores::StoreRecord;
 use crate::invariants::Found;
@@ -24,6 +26,8 @@ use crate::store::{Store, Table};
 pub(crate) const META_LAST_BACKUP: &[u8] = b"last_backup";
 /// Key of the row with the end of the journal.
 pub(crate) const META_JOURNAL: &[u8] = b"journal";
+/// Key of the row with what the state has followed from.
+pub(crate) const META_LINEAGE: &[u8] = b"lineage";
 /// Key of the row with what the backup stores keep.
 pub(crate) const META_RETENTIONS: &[u8] = b"retentions";
 /// Key of the row with what jobs have reported of their stores.
@@ -36,6 +40,8 @@ pub(crate) struct BackupsPart {
     last_backup: Option<Arc<BackupRecord>>,
     /// The end of the journal, and the backup rule.
     journal: Arc<Journal>,
+    /// Absent before Region version 18.
+    lineage: Option<Arc<StateLineage>>,
     waiting: RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial>,
     /// What each backup store keeps, by its path or URL.
     retentions: Arc<BTreeMap<String, Retention>>,
@@ -67,6 +73,7 @@ impl State {
 pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
     state.backups.last_backup = load_meta(store, META_LAST_BACKUP)?;
     state.backups.journal = load_meta(store, META_JOURNAL)?.unwrap_or_default();
+    state.backups.lineage = load_meta(store, META_LINEAGE)?;
     state.backups.retentions = load_meta(store, META_RETENTIONS)?.unwrap_or_default();
     state.backups.stores = load_meta(store, META_STORES)?.unwrap_or_default();
     load_table(store, Table::WaitingMaterials, |waiting: WaitingMaterial| {

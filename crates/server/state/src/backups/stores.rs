@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::META_STORES;
 use super::journal::JournalPosition;
+use super::lineage::Place;
 use crate::codec;
 use crate::ids::HistoryId;
 use crate::state::State;
@@ -31,7 +32,7 @@ pub struct StoreRecord {
     /// Whether it now has neither that snapshot nor a later one.
     pub is_lost: bool,
     /// The ends of other histories that the Region lacked, with the names of their snapshots.
-    pub unmerged: Vec<(String, JournalPosition)>,
+    pub unmerged: Vec<(String, Place)>,
 }
 
 impl State {
@@ -53,7 +54,7 @@ impl State {
     pub fn unmerged_snapshots(&self) -> Vec<String> {
         let all = self.store_records().iter().flat_map(|record| {
             let ends = record.unmerged.iter();
-            let lacked = ends.filter(|(_, end)| !self.journal().restored.contains(end));
+            let lacked = ends.filter(|(_, end)| !self.includes(end));
             lacked.map(|(snapshot, _)| format!("{snapshot} in {}", record.store))
         });
         Vec::from_iter(BTreeSet::from_iter(all))
@@ -61,7 +62,6 @@ impl State {
 }
 
 impl Tx<'_> {
-    /// `passed` are ends of the store that the journal has now, and would forget.
     pub(crate) fn record_store(&mut self, record: &StoreRecord, passed: &[JournalPosition]) {
         let mut all = self.state.store_records().to_vec();
         all.retain(|it| (&it.store, &it.job) != (&record.store, &record.job));

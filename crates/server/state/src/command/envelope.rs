@@ -24,4 +24,15 @@ pub struct Envelope {
     /// The call whose change this is.
     #[serde(with = "crate::codec::Since::<11>")]
     pub author: Option<std::sync::Arc<Author>>,
+    /// Stands for the leader's process and term. Zero before Region version 18.
+    #[serde(with = "crate::codec::Since::<18>")]
+    pub writer: u64,
+}
+
+impl Envelope {
+    /// Returns a command that belongs to no call, and that no leader has written yet.
+    #[must_use]
+    pub const fn new(id: CommandId, time: Timestamp, command: Command) -> Self {
+        Self { id, time, command, call: None, author: None, writer: 0 }
+    }
 }

@@ -135,8 +135,7 @@ mod tests {
 
     /// Applies a command, and checks that a store with the same rows loads the same quotas.
     fn run(state: &mut State, number: u8, time: i64, command: Command) -> Outcome {
-        let envelope =
-            Envelope { id: [number; 16], time: Timestamp(time), command, call: None, author: None };
+        let envelope = Envelope::new([number; 16], Timestamp(time), command);
         let before = state.clone();
         let mut batch = Batch::default();
         let outcome = apply(state, &mut batch, &envelope);

@@ -1,5 +1,5 @@
 //! The grants, aliases and last uses of merged keys. A deleted grant or alias leaves no trace, so one
-//! counts as deleted if any sibling with its key is newer than it, and lacks it.
+//! counts as deleted if a sibling with its key lacks it, and is newer or may have had it.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};
@@ -21,10 +21,14 @@ pub(super) struct Aliases(BTreeMap<(AccountId, AliasName), Arc<Alias>>);
 impl Aliases {
     /// Adds the aliases of a key. If two keys claim a name, the later change wins.
     pub fn add(&mut self, versions: &KeyVersions<'_>, report: &mut MergedKeys) {
-        for alias in versions.heads.iter().flat_map(|head| head.state.aliases_of(head.key)) {
+        let all = versions.heads.iter();
+        for (holder, alias) in
+            all.flat_map(|it| it.state.aliases_of(it.key).into_iter().map(move |one| (it, one)))
+        {
             let slot = (alias.account, alias.name.clone());
             let is_deleted = versions.heads.iter().any(|head| {
-                head.state.time > alias.updated && head.state.alias(slot.0, &slot.1).is_none()
+                head.state.alias(slot.0, &slot.1).is_none()
+                    && (head.at > holder.at || head.state.may_have_had(holder.state, alias.updated))
             });
             match self.0.entry(slot) {
                 entry if is_deleted => drop(report.changed_aliases.insert(entry.key().clone())),
@@ -48,7 +52,9 @@ impl Tx<'_> {
         let (key, heads) = (versions.newest.key.id, &versions.heads);
         let stands = |grant: &Grant| {
             let mut lacking = heads.iter().filter(|head| head.state.grant(key, grant.id).is_none());
-            lacking.all(|head| head.at != versions.newest.at && head.state.time <= grant.created)
+            let newest = versions.newest;
+            lacking
+                .all(|it| it.at != newest.at && !it.state.may_have_had(newest.state, grant.created))
         };
         for grant in self.state.grants_of(key, None).cloned().collect::<Vec<_>>() {
             if !stands(&grant) {

@@ -57,7 +57,7 @@ impl Tx<'_> {
             let has_deleted = |state: &&State| match state.entity_row(&entity.home, &entity.arn) {
                 Some(row) => row.created >= entity.created && (row.deleted || row.id != entity.id),
                 // Tombstones are removed after a while.
-                None => state.has_seen(entity.created),
+                None => state.has_seen(timeline.backup, entity.created),
             };
             // The home Region of another entity sends its deletion again.
             let is_own = entity.home == self.state.region_id();

@@ -1,7 +1,8 @@
 //! Restoring a Region from a backup: how its state changes before the first node starts. This is
 //! not a command, because the restored Region has no log yet.
 //!
-//! * `sources.rs` reads what else is left of the Region, and `timeline.rs` orders it.
+//! * `sources.rs` reads what else is left of the Region, and `timeline.rs` orders it, if need be with
+//!   `guesses.rs`.
 //! * `keys.rs` merges its keys, with `materials.rs` and `attachments.rs`.
 //! * `entities.rs` merges IAM entities, and `revocations.rs` the other restrictions.
 //! * `going_back.rs` keeps only the material and the restrictions of a later state.
@@ -11,6 +12,7 @@
 mod attachments;
 mod entities;
 mod going_back;
+pub(crate) mod guesses;
 pub(crate) mod keys;
 mod materials;
 mod operators;
@@ -83,6 +85,14 @@ pub struct RestorePlan {
     pub rehearsal: Option<RehearsalAuthority>,
 }
 
+impl RestorePlan {
+    /// Returns the newest of the backup and the other states.
+    #[must_use]
+    pub fn newest<'a>(&'a self, backup: &'a State) -> &'a State {
+        Timeline::new(backup, &self.later).newest()
+    }
+}
+
 /// Changes `state` as the plan says, and adds the changed rows to `batch`. Sessions, approvals,
 /// invitations and break-glass seals always end, scheduled deletions are cancelled, and custom key
 /// stores are disconnected.
@@ -126,8 +136,7 @@ fn unsealable(id: DomainKeyId) -> KmsError {
 impl Tx<'_> {
     fn restore_contents(&mut self, plan: &RestorePlan) -> Result<EndedAccess, KmsError> {
         let unchanged = self.before_change();
-        let newest = plan.later.iter().chain([&*self.state]).max_by_key(|state| state.time);
-        let is_required = newest.is_some_and(|state| state.journal().is_required);
+        let is_required = plan.newest(self.state).journal().is_required;
         self.restore_journal(is_required && plan.rehearsal.is_none());
         let mut certainly_deleted = BTreeSet::new();
         for tombstone in &plan.deleted {
@@ -186,10 +195,17 @@ impl Tx<'_> {
         }
         let is_whole = ended.merged.lost_keys.is_empty() && ended.merged.lost_materials.is_empty();
         // What a source has merged does not count: it took no revocation of a row that it lacked.
-        let merged = plan.later.iter().map(|it| it.journal().head()).chain(plan.passed.clone());
-        let positions = merged.filter(|_| is_whole).chain([backup.journal().head()]);
-        self.note_restored(positions.filter(|position| Some(*position) != plan.incomplete));
-        self.record_change(&unchanged, plan.history, None);
+        for source in plan.later.iter().filter(|_| is_whole) {
+            if Some(source.journal().head()) != plan.incomplete {
+                self.note_merged(source);
+            }
+        }
+        let passed = plan.passed.iter().copied().filter(|_| is_whole);
+        self.note_restored(passed.chain([backup.journal().head()]));
+        self.raise_rank(plan.later.iter().filter_map(State::rank).max().unwrap_or(0));
+        // The new operator has this stamp.
+        self.now = self.now.max(self.state.stamp_at(plan.began));
+        self.record_change(&unchanged, (plan.history, 0), None);
         Ok(ended)
     }
 

@@ -176,7 +176,8 @@ impl Tx<'_> {
         ended.changed_guards |=
             backup.approval_rule() != later.approval_rule() || links(&backup) != links(later);
         // A recovery key that was replaced may be in the wrong hands.
-        if let Some(known) = backup.recovery_key.as_ref().filter(|known| later.has_seen(known.set))
+        if let Some(known) =
+            backup.recovery_key.as_ref().filter(|known| later.has_seen(&backup, known.set))
             && later.recovery_key.as_ref().is_none_or(|key| key.public_key != known.public_key)
         {
             self.remove_recovery_key(&known.public_key)?;
@@ -185,11 +186,13 @@ impl Tx<'_> {
     }
 
     fn keep_principals_revoked(&mut self, backup: &State, later: &State, ended: &mut EndedAccess) {
-        let time = later.has_seen(backup.time).then_some(later.time);
+        let time = later.has_seen(backup, backup.time).then_some(later.time);
         for known in backup.identities.principals().values() {
             let row = later.principal(&known.arn).filter(|row| row.created == known.created);
             let mut row = row.map(|row| Principal::clone(row));
-            if row.is_none() && !known.is_disabled() && later.has_seen(known.created.min(self.now))
+            if row.is_none()
+                && !known.is_disabled()
+                && later.has_seen(backup, known.created.min(self.now))
             {
                 // The principal was deleted. Its name is gone, or belongs to a successor.
                 let deleted = row.insert(Principal::clone(known));
@@ -213,7 +216,7 @@ impl Tx<'_> {
 
     fn keep_access_key_revoked(&mut self, key: &AccessKey, later: &State, ended: &mut EndedAccess) {
         match later.identities.access_keys().get(&key.id) {
-            None if !later.has_seen(key.created.min(self.now)) => return,
+            None if !later.has_seen(self.state, key.created.min(self.now)) => return,
             None => self.end_access_key(key),
             Some(row) if row.active => return,
             Some(row) => {

@@ -8,9 +8,10 @@ use keyward_model::{CustomKeyStoreId, KeyId, KeyMaterialId, Timestamp};
 use keyward_sealed::SealedToken;
 
 use super::RestorePlan;
-use super::timeline::continues;
+use super::timeline::{continues, sort};
 use crate::apply::apply;
 use crate::backups::journal::{JournalEntry, JournalPosition};
+use crate::backups::lineage::Place;
 use crate::codec;
 use crate::command::envelope::Envelope;
 use crate::keys::rows::Tombstone;
@@ -121,10 +122,10 @@ impl RestoreSource {
         std::iter::once(&self.applied).chain(&self.with_log)
     }
 
-    /// Returns the positions that the source is known to have passed, including its last one.
+    /// Returns whether the source is the state at a place, or has followed from it.
     #[must_use]
-    pub fn passed(&self) -> &BTreeSet<JournalPosition> {
-        &self.passed
+    pub fn has_passed(&self, place: &Place) -> bool {
+        self.state().has_passed(place) || self.passed.contains(&place.position)
     }
 
     /// Returns the deletions that `backup` lacks. One that only the log has gets the number zero.
@@ -184,9 +185,9 @@ impl RestorePlan {
                 }
             }
         }
-        let mut by_time: Vec<&State> = sources.iter().map(RestoreSource::state).collect();
-        by_time.sort_by_key(|state| state.time);
-        for store in by_time.into_iter().flat_map(State::key_stores) {
+        let mut states: Vec<&State> = sources.iter().map(RestoreSource::state).collect();
+        sort(&mut states);
+        for store in states.into_iter().flat_map(State::key_stores) {
             if backup.key_store(&store.id).is_none()
                 && opens(SourceSecret::Credential(store.id, &store.credential))
             {
@@ -217,16 +218,10 @@ pub(super) fn last_deletion<'a>(
 }
 
 impl State {
-    /// Returns whether this state has the keys and revocations of the state at that position.
-    #[must_use]
-    pub fn includes(&self, position: JournalPosition) -> bool {
-        self.journal().head() == position || self.journal().restored.contains(&position)
-    }
-
     /// Returns whether this state has followed from `other`, or has merged it.
     #[must_use]
     pub fn succeeds(&self, other: &Self) -> bool {
-        continues(self, other) || self.journal().restored.contains(&other.journal().head())
+        continues(self, other) || other.place().is_some_and(|place| self.includes(&place))
     }
 
     /// Returns the keys that this state has deleted, and that `other` still has.

@@ -66,7 +66,7 @@ impl Tx<'_> {
     pub(super) fn keep_store_restrictions(&mut self, later: &State, deleted: &BTreeSet<KeyId>) {
         for known in self.state.hsms().cloned().collect::<Vec<_>>() {
             // A sibling may never have had the token.
-            if !later.has_seen(self.now) && later.hsm(&known.cluster).is_none() {
+            if !later.has_seen(self.state, self.now) && later.hsm(&known.cluster).is_none() {
                 continue;
             }
             let same = later

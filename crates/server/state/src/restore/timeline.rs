@@ -1,16 +1,17 @@
-//! The order of the backup and its sources. Time orders the states of one history. States of
-//! different histories are *siblings*: each may have changes that the other lacks.
+//! The order of the backup and its sources, which their lineages decide. Two states of which neither has
+//! followed from the other are *siblings*: each may have changes that the other lacks.
 
 use keyward_model::Timestamp;
 
+use super::guesses;
 use crate::keys::rows::Key;
-use crate::links::rows::Cursor;
 use crate::state::State;
 
 /// The backup and the states of its sources, oldest first.
 pub(super) struct Timeline<'a> {
     pub backup: &'a State,
     pub states: Vec<&'a State>,
+    news: Vec<&'a State>,
 }
 
 /// A key, as one state of a [`Timeline`] has it.
@@ -22,49 +23,58 @@ pub(super) struct KeyVersion<'a> {
     pub key: &'a Key,
 }
 
+/// Sorts states so that none comes before one that it has followed from, or has merged.
+pub(super) fn sort(states: &mut [&State]) {
+    guesses::sort_by_rank(states, |it| (it.rank(), (it.time, it.journal().changes.total)));
+}
+
 /// Returns whether `later` has all changes of `earlier`.
 pub(super) fn continues(later: &State, earlier: &State) -> bool {
-    let parent = later.history_start.as_ref().and_then(|start| start.parent);
-    let mut ends = parent.into_iter().chain([(later.history_id(), later.time)]);
-    let (history, index, run) = (earlier.history_id(), earlier.feed_head(), earlier.feed_run());
-    // A Region that has started from old disks keeps its history until it notices.
-    ends.any(|(id, time)| id == history && time >= earlier.time)
-        && !later.has_lost_changes_before(&Cursor { history, index, run, made: earlier.time })
+    match earlier.place().filter(|place| place.stretch.is_some()) {
+        Some(place) => later.has_passed(&place),
+        None => guesses::continues(later, earlier),
+    }
 }
 
 /// Returns whether `state` certainly has a change that `other` has from that time.
 pub(super) fn has_change(state: &State, other: &State, made: Timestamp) -> bool {
-    let ends = |it: &State| {
-        let parent = it.history_start.as_ref().and_then(|start| start.parent);
-        let ends = parent.into_iter().chain([(it.history_id(), it.time)]);
-        ends.filter(move |(_, until)| made <= *until).map(|(history, _)| history)
-    };
-    continues(state, other) || ends(state).any(|history| ends(other).any(|it| it == history))
+    let shared = state.shared_until(other, false);
+    continues(state, other)
+        || shared.map_or_else(|| guesses::share(state, other, made), |until| made <= until)
 }
 
 impl State {
-    /// Returns whether this state can have known a row that was created at that time. A restored
-    /// Region has missed what happened between its backup and its restore.
-    pub(super) fn has_seen(&self, created: Timestamp) -> bool {
-        let missed = self.history_start.as_ref().and_then(|it| Some((it.parent?.1, it.began)));
-        created <= self.time && !missed.is_some_and(|(from, to)| from < created && created < to)
+    /// Returns whether this state can have known a row that `other` has from that time.
+    pub(super) fn has_seen(&self, other: &Self, created: Timestamp) -> bool {
+        match self.shared_until(other, false) {
+            Some(until) => created <= until || continues(self, other),
+            None => guesses::has_seen(self, created),
+        }
+    }
+
+    /// The same for a grant or an alias, which a restore also takes from its sources.
+    pub(super) fn may_have_had(&self, other: &Self, created: Timestamp) -> bool {
+        self.shared_until(other, true).map_or(created < self.time, |until| created <= until)
     }
 }
 
 impl<'a> Timeline<'a> {
     pub fn new(backup: &'a State, sources: &'a [State]) -> Self {
         let mut states: Vec<&State> = std::iter::once(backup).chain(sources).collect();
-        states.sort_by_key(|state| state.time);
-        Self { backup, states }
+        sort(&mut states);
+        let is_news = |state: &&State| {
+            !std::ptr::eq(*state, backup) && (!continues(backup, state) || continues(state, backup))
+        };
+        Self { backup, news: states.iter().copied().filter(is_news).collect(), states }
     }
 
     /// Returns the sources that may have changes which the backup lacks, oldest first.
     pub fn news(&self) -> impl Iterator<Item = &'a State> + '_ {
-        let is_news = |state: &&State| {
-            !std::ptr::eq(*state, self.backup)
-                && (state.time >= self.backup.time || !continues(self.backup, state))
-        };
-        self.states.iter().copied().filter(is_news)
+        self.news.iter().copied()
+    }
+
+    pub fn newest(&self) -> &'a State {
+        self.states.last().copied().unwrap_or(self.backup)
     }
 }
 

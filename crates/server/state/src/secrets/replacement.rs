@@ -1,5 +1,5 @@
 //! The replacement of the secrets that a stolen disk or an old snapshot opens: its progress, and
-//! what it leaves to people (`docs/operate/exposed-secrets.md`).
+//! what it leaves to people (`docs/operate/emergencies.md`).
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;

@@ -128,8 +128,7 @@ impl TestRegion {
         self.now += 1000;
         let mut id = [self.number as u8; 16];
         id[..8].copy_from_slice(&self.commands.to_be_bytes());
-        let envelope =
-            Envelope { id, time: Timestamp(self.now), command, call: None, author: None };
+        let envelope = Envelope::new(id, Timestamp(self.now), command);
         let mut batch = Batch::default();
         let outcome = apply(&mut self.state, &mut batch, &envelope);
         row_versions::assert_readable(&batch, self.state.version());

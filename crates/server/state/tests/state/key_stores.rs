@@ -144,7 +144,7 @@ impl Region {
             Box::new(CallAttempt { id, payer, request_id: [0; 16], session_token: None })
         });
         let (envelope, mut batch) =
-            (Envelope { id, time: self.now, command, call, author: None }, Batch::default());
+            (Envelope { call, ..Envelope::new(id, self.now, command) }, Batch::default());
         let outcome = apply(&mut self.state, &mut batch, &envelope);
         self.save(batch);
         outcome

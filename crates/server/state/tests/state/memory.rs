@@ -77,13 +77,7 @@ fn check(what: &str, margin: f64, commands: impl Fn(u32) -> Vec<Command>) {
     let (mut state, store) = region();
     let empty = measure(&store);
     for (at, command) in (0..ROWS).flat_map(commands).enumerate() {
-        let envelope = Envelope {
-            id: bytes(at as u32),
-            time: Timestamp(10_000),
-            command,
-            call: None,
-            author: None,
-        };
+        let envelope = Envelope::new(bytes(at as u32), Timestamp(10_000), command);
         let mut batch = Batch::default();
         apply(&mut state, &mut batch, &envelope).unwrap_or_else(|why| panic!("{what}: {why}"));
         batch.delete(Table::Outcomes, envelope.id);

@@ -109,7 +109,7 @@ impl TestRegion {
         id[..8].copy_from_slice(&self.commands.to_be_bytes());
         let time = 1_000_000 * i64::try_from(self.commands).expect("few") + self.waited_ms;
         let time = Timestamp(time);
-        self.run_as(Envelope { id, time, command, call: None, author: None })
+        self.run_as(Envelope::new(id, time, command))
     }
 
     fn run_as(&mut self, envelope: Envelope) -> Outcome {
@@ -476,13 +476,7 @@ proptest! {
 fn a_retry_gets_the_first_outcome_and_changes_nothing() {
     let mut region = TestRegion::new();
     region.create(1).expect("created");
-    let envelope = |command| Envelope {
-        id: [77; 16],
-        time: Timestamp(5_000_000_000),
-        command,
-        call: None,
-        author: None,
-    };
+    let envelope = |command| Envelope::new([77; 16], Timestamp(5_000_000_000), command);
     let rotate = envelope(Command::IntroduceMaterial {
         key: key(1),
         material: material(500),
@@ -518,23 +512,15 @@ fn a_jump_of_region_time_expires_no_outcome() {
         key_type: keyward_model::KeyType::default(),
         policy: None,
     };
-    let created = Envelope {
-        id: [77; 16],
-        time: Timestamp(5_000_000_000),
-        command: create.clone(),
-        call: None,
-        author: None,
-    };
+    let created = Envelope::new([77; 16], Timestamp(5_000_000_000), create.clone());
     let first = region.run_as(created.clone());
     assert!(first.is_ok());
     let week = 7 * Timestamp::DAY_MS;
-    let moved = Envelope {
-        id: [78; 16],
-        time: Timestamp(5_000_001_000),
-        command: Command::AdvanceClock { milliseconds: week },
-        call: None,
-        author: None,
-    };
+    let moved = Envelope::new(
+        [78; 16],
+        Timestamp(5_000_001_000),
+        Command::AdvanceClock { milliseconds: week },
+    );
     let before = region.state.time.0 - region.state.clock_offset_ms;
     let offset = region.run_as(moved.clone());
     assert!(region.state.time.0 - region.state.clock_offset_ms >= before, "time went back");
@@ -543,15 +529,7 @@ fn a_jump_of_region_time_expires_no_outcome() {
     let times = [5_000_001_000, 5_000_002_000 + week, 5_000_003_000 + 2 * week];
     for (id, time) in (79u8..).zip(times) {
         let command = Command::SetDescription { key: key(1), description: id.to_string() };
-        region
-            .run_as(Envelope {
-                id: [id; 16],
-                time: Timestamp(time),
-                command,
-                call: None,
-                author: None,
-            })
-            .expect("done");
+        region.run_as(Envelope::new([id; 16], Timestamp(time), command)).expect("done");
         assert_eq!(region.run_as(created.clone()), first, "a second key");
         assert_eq!(region.run_as(moved.clone()), offset, "moved twice");
         assert!(region.state.outcome(&[79; 16]).is_some());
@@ -568,6 +546,7 @@ fn outcomes_expire_after_ten_minutes_and_time_never_goes_backwards() {
         command: Command::SetDescription { key: key(1), description: id.to_string() },
         call: None,
         author: None,
+        writer: 0,
     };
     for minute in 0..=10 {
         region.run_as(at(101 + minute, i64::from(minute))).expect("done");

@@ -34,13 +34,7 @@ fn material(number: u8) -> KeyMaterialId {
 }
 
 fn run(state: &mut State, store: &MemStore, number: u8, command: Command) {
-    let envelope = Envelope {
-        id: [number; 16],
-        time: Timestamp(1000 * i64::from(number)),
-        command,
-        call: None,
-        author: None,
-    };
+    let envelope = Envelope::new([number; 16], Timestamp(1000 * i64::from(number)), command);
     let mut batch = Batch::default();
     apply(state, &mut batch, &envelope).expect("done");
     store.write(batch, true).expect("written");
@@ -182,13 +176,7 @@ fn a_recovery_key_is_not_set_for_an_authority_that_was_replaced_meanwhile() {
         5,
         Command::ReplaceAuthority { former, certificate, private_key: token() },
     );
-    let late = Envelope {
-        id: [6; 16],
-        time: Timestamp(6000),
-        command: set(vec![1]),
-        call: None,
-        author: None,
-    };
+    let late = Envelope::new([6; 16], Timestamp(6000), set(vec![1]));
     apply(&mut state.clone(), &mut Batch::default(), &late).expect_err("rejected");
 
     run(&mut state, &store, 7, set(vec![2]));

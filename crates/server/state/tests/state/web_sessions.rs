@@ -61,8 +61,7 @@ impl World {
     fn run(&mut self, command: Command) -> Result<(), KmsError> {
         self.commands += 1;
         let (id, time) = (self.commands.to_le_bytes(), Timestamp(self.now));
-        let (envelope, mut batch) =
-            (Envelope { id, time, command, call: None, author: None }, Batch::default());
+        let (envelope, mut batch) = (Envelope::new(id, time, command), Batch::default());
         self.log_bytes += codec::encode(&envelope).len();
         let outcome = apply(&mut self.state, &mut batch, &envelope);
         if let Some(store) = &self.store {

@@ -121,7 +121,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
             check: "rehearsal",
             severity: Severity::Warning,
             detail: "this is a rehearsal: these findings say nothing about the real Region".into(),
-            next: Some("stop it when you are done (docs/operate/rehearsals.md)"),
+            next: Some("stop it when you are done (docs/operate/backups.md#rehearse-a-restore)"),
         });
     } else if has_backups {
         findings.extend(Check::run("recovery-key", &facts.recovery_key, |c, key| {
@@ -342,7 +342,7 @@ fn recovery_key(check: &mut Check, key: Option<&v1::RecoveryKey>) -> String {
 }
 
 fn backup(check: &mut Check, last: Option<&v1::BackupRecord>, now: i64, hours: u32) -> String {
-    let next = "keyward backup run (docs/operate/scheduled-backups.md)";
+    let next = "keyward backup run (docs/operate/backups.md#set-up-the-job)";
     let Some(last) = last else {
         check.add(Severity::Problem, "`keyward backup run` has never stored one", next);
         return String::new();
@@ -374,7 +374,7 @@ fn backup_rule(check: &mut Check, status: &v1::GetBackupStatusResponse) -> Strin
         check.add(
             Severity::Problem,
             detail,
-            "see docs/operate/continuous-backup.md#if-the-job-or-the-store-is-down",
+            "see docs/operate/backups.md#if-the-job-or-the-store-is-down",
         );
     } else if !status.rule_enabled {
         let detail = format!("it is off, so keys are used before a backup has them; {unstored}");

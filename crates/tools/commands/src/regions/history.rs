@@ -27,11 +27,11 @@ pub async fn show(client: &Client, format: Format, check: bool) -> Result<(), Fa
             "{} overdue deletions, {} closed keys and {open_conflicts} conflicts wait for a decision",
             history.overdue_count, history.closed_count
         ))
-        .next("see docs/operate/histories.md"));
+        .next("see docs/operate/restore.md#decide-what-is-left-open"));
     }
     if let (true, Some(snapshot)) = (check, history.unmerged_snapshots.first()) {
         return Err(Failure::new(format!("the Region lacks keys or revocations of {snapshot}"))
-            .next("merge it: see docs/operate/continuous-backup.md#if-the-region-and-its-store-differ"));
+            .next("merge it: see docs/operate/backups.md#if-the-region-and-its-store-differ"));
     }
     if check && !history.unchecked_regions.is_empty() {
         return Err(Failure::new(format!(
@@ -94,7 +94,7 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
     );
     let text = format!(
         "These Regions have lost changes. Repeat those that you still want in their Region, and enable the disabled\n\
-         principals there. After old-disks, merge the last backup from before: see docs/operate/histories.md.\n\
+         principals there. After old-disks, merge the last backup from before: see docs/operate/restore.md#decide-what-is-left-open.\n\
          Then: keyward region dismiss-conflicts {}",
         history.conflict_count
     );

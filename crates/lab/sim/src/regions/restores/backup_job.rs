@@ -1,42 +1,18 @@
-//! A job that makes the calls of `keyward backup run --follow`, and a store. Both fail often.
+//! A job that makes the calls of `keyward backup run --follow`. It fails often, and so does its store.
 
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use keyward_service::{Changes, snapshot_error};
+use keyward_model::ErrorCode;
+use keyward_service::{Changes, StoreComparison, snapshot_error};
 use keyward_snapshot::{Header, Part, Reader};
 use parking_lot::Mutex;
 
 use super::TIMEOUT;
+use super::backup_store::{BackupStore, recovery_key};
 use crate::cluster::{Cluster, operator};
 use crate::rng::SimRng;
 use crate::sleep;
-
-/// What all jobs have stored.
-#[derive(Default)]
-pub(super) struct BackupStore {
-    snapshots: Vec<(Header, Vec<u8>)>,
-    parts: Vec<Part>,
-    pub is_down: bool,
-}
-
-impl BackupStore {
-    /// Returns the file with the newest state.
-    pub fn fetch(&mut self) -> Result<Vec<u8>, String> {
-        let number = |header: &Header| header.position().map(|it| it.number);
-        let newest = self.snapshots.iter().max_by_key(|(header, _)| number(header));
-        let (mut header, snapshot) = newest.ok_or("the store has no snapshot")?.clone();
-        self.parts.sort_by_key(|part| number(part.header()));
-        let mut file = Vec::new();
-        for part in &self.parts {
-            if number(part.header()) > number(&header) {
-                header.advance(part).map_err(|why| format!("a part is unusable: {why}"))?;
-                part.enclose(&mut file).map_err(|why| why.to_string())?;
-            }
-        }
-        Ok([file, snapshot].concat())
-    }
-}
 
 #[derive(Clone, Default)]
 struct Download(Arc<Mutex<Vec<u8>>>);
@@ -52,12 +28,49 @@ impl Write for Download {
 }
 
 pub(super) struct Job {
-    pub cluster: Arc<Cluster>,
-    pub store: Arc<Mutex<BackupStore>>,
-    pub rng: SimRng,
+    cluster: Arc<Cluster>,
+    store: Arc<Mutex<BackupStore>>,
+    rng: SimRng,
+    /// Whether the last part could not be stored.
+    is_behind: bool,
+}
+
+impl Cluster {
+    pub(super) async fn set_recovery_key(&self) -> Result<(), String> {
+        let set = self.operate(0, |kms| async move {
+            let (who, key) = (operator(), recovery_key().public_key());
+            kms.operate("SetRecoveryKey", &who, TIMEOUT, |call| {
+                kms.cluster.set_recovery_key(call, &key, None)
+            })
+            .await
+        });
+        set.await
+    }
+
+    /// Needs a job that runs meanwhile.
+    pub(super) async fn enable_backup_rule(&self) -> Result<(), String> {
+        let mut result = Ok(());
+        for _ in 0..20 {
+            let enabled = self.operate(0, |kms| async move {
+                kms.operate("SetBackupRule", &operator(), TIMEOUT, |call| {
+                    kms.cluster.set_backup_rule(call, true, "")
+                })
+                .await
+            });
+            result = enabled.await;
+            if result.is_ok() {
+                break;
+            }
+        }
+        result.map_err(|why| format!("THE RULE STAYS OFF: {why}"))
+    }
 }
 
 impl Job {
+    pub fn new(cluster: &Arc<Cluster>, store: &Arc<Mutex<BackupStore>>, rng: SimRng) -> Self {
+        Self { cluster: Arc::clone(cluster), store: Arc::clone(store), rng, is_behind: false }
+    }
+
     pub async fn run(mut self) {
         let mut reached = None;
         loop {
@@ -79,6 +92,29 @@ impl Job {
     }
 
     async fn store_snapshot(&mut self, node: usize) -> Result<Header, String> {
+        let (mut header, mut file) = self.receive(node).await?;
+        if self.compare(node).await?.has_noted_history {
+            (header, file) = self.receive(node).await?;
+        }
+        self.put(|store| store.snapshots.push((header.clone(), file))).await?;
+        self.compare(node).await?;
+        let mut store = self.store.lock();
+        (store.runs, self.is_behind) = (store.runs + 1, false);
+        if store.has(&header) { Ok(header) } else { Err("the snapshot has vanished".to_owned()) }
+    }
+
+    async fn compare(&self, node: usize) -> Result<StoreComparison, String> {
+        let histories = self.store.lock().ends().into_iter().map(|(_, end)| end).collect();
+        let compared = self.cluster.operate(node, |kms| async move {
+            kms.operate("ReportStore", &operator(), TIMEOUT, |call| {
+                kms.cluster.report_store(call, "store", histories)
+            })
+            .await
+        });
+        Some(compared.await?).filter(|it| !it.has_lost_backups).ok_or("it is lost".to_owned())
+    }
+
+    async fn receive(&self, node: usize) -> Result<(Header, Vec<u8>), String> {
         let saved = self.cluster.operate(node, |kms| async move {
             let (who, file) = (operator(), Download::default());
             let job =
@@ -88,7 +124,7 @@ impl Job {
         });
         let file = saved.await?;
         let header = Reader::open(&file[..]).expect("a snapshot").header().clone();
-        self.put(|store| store.snapshots.push((header.clone(), file))).await.map(|()| header)
+        Ok((header, file))
     }
 
     /// Confirms `reached`, and stores what follows. Returns `None` if that needs a snapshot.
@@ -98,7 +134,7 @@ impl Job {
         mut reached: Header,
     ) -> Result<Option<Header>, String> {
         let at = reached.position().expect("a Region with a journal");
-        let read = self.cluster.operate(node, move |kms| async move {
+        let read = self.cluster.try_operate(node, move |kms| async move {
             let (who, cluster) = (operator(), &kms.cluster);
             kms.operate("ConfirmBackup", &who, TIMEOUT, |call| cluster.confirm_backup(call, at))
                 .await?;
@@ -107,13 +143,24 @@ impl Job {
             })
             .await
         });
-        match read.await? {
-            Changes::NeedsSnapshot => return Ok(None),
-            Changes::Nothing => sleep(self.rng.between_ms(1, 10)).await,
-            Changes::Part(bytes) => {
-                let part = Part::parse(bytes).expect("a part");
+        match read.await {
+            Err(error) if error.code == ErrorCode::KMSInvalidStateException => return Ok(None),
+            Err(error) => return Err(error.to_string()),
+            Ok(Changes::NeedsSnapshot) => return Ok(None),
+            Ok(Changes::Nothing) => sleep(self.rng.between_ms(1, 10)).await,
+            Ok(Changes::Part(bytes)) => {
+                let (part, before) = (Part::parse(bytes).expect("a part"), reached.clone());
                 reached.advance(&part).expect("the next part");
+                if std::mem::replace(&mut self.is_behind, true) && reached.lineage != before.lineage
+                {
+                    return Ok(None);
+                }
                 self.put(|store| store.parts.push(part)).await?;
+                self.is_behind = false;
+                let store = self.store.lock();
+                if !store.has(&before) || !store.has(&reached) {
+                    return Ok(None);
+                }
             }
         }
         Ok(Some(reached))

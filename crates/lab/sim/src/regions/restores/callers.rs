@@ -27,7 +27,7 @@ fn outsider() -> Arc<Caller> {
     access_caller("user/outsider")
 }
 
-fn visitor(number: usize) -> Arc<Caller> {
+pub(super) fn visitor(number: usize) -> Arc<Caller> {
     access_caller(&format!("user/visitor-{number}"))
 }
 
@@ -68,7 +68,7 @@ impl Regions {
         matches!(&result, Some(Ok(Response::Decrypt(it))) if it.plaintext == sample.plaintext)
     }
 
-    async fn visit(&self, at: usize, number: usize) -> Option<Result<(), ErrorCode>> {
+    pub(super) async fn visit(&self, at: usize, number: usize) -> Option<Result<(), ErrorCode>> {
         let request = GenerateRandomRequest { number_of_bytes: Some(8), custom_key_store_id: None };
         let result = self.call_region_as(&visitor(number), at, request.into(), TIMEOUT).await?;
         Some(result.map(drop).map_err(|error| error.code))
@@ -103,7 +103,7 @@ impl Regions {
         Some(counts.iter().map(|(history, it)| (history[0], it.total, it.lifted)).collect())
     }
 
-    async fn create_user(&self, at: usize, user: Arc<Caller>) -> Result<(), String> {
+    pub(super) async fn create_user(&self, at: usize, user: Arc<Caller>) -> Result<(), String> {
         let created = self.clusters[at].operate(0, move |kms| async move {
             let (who, kinds) = (operator(), ["user".to_owned()]);
             kms.operate("CreatePrincipal", &who, TIMEOUT, |call| {
@@ -112,6 +112,22 @@ impl Regions {
             .await
         });
         created.await.map(drop)
+    }
+
+    pub(super) async fn set_visitor_disabled(
+        &self,
+        at: usize,
+        number: usize,
+        disabled: bool,
+    ) -> bool {
+        let changed = self.clusters[at].operate(0, move |kms| async move {
+            let (who, arn) = (operator(), visitor(number).principal.to_string());
+            kms.operate("DisablePrincipal", &who, TIMEOUT, |call| {
+                kms.identities.set_principal_disabled(call, &arn, disabled)
+            })
+            .await
+        });
+        changed.await.is_ok()
     }
 
     /// Gives a key the policy that every key of these runs has.
@@ -232,14 +248,7 @@ impl Operator {
         let (number, disabled) =
             (self.rng.index(self.oracle.visitors.len()), self.rng.permille(600));
         let at = if disabled { at } else { self.oracle.visitors[number] };
-        let changed = self.regions.clusters[at].operate(0, move |kms| async move {
-            let (who, arn) = (operator(), visitor(number).principal.to_string());
-            kms.operate("DisablePrincipal", &who, TIMEOUT, |call| {
-                kms.identities.set_principal_disabled(call, &arn, disabled)
-            })
-            .await
-        });
-        let is_done = changed.await.is_ok();
+        let is_done = self.regions.set_visitor_disabled(at, number, disabled).await;
         if !disabled {
             let of_images = self.images.iter_mut().flatten().map(|image| &mut image.seen);
             for seen in of_images.chain(&mut self.oracle.seen) {

@@ -10,18 +10,14 @@ use futures_util::future::{Either, join_all, select};
 use keyward_api::{
     CreateKeyRequest, ListKeysRequest, ReplicateKeyRequest, Response, RotateKeyOnDemandRequest,
 };
-use keyward_env::OsEntropy;
-use keyward_hsm::{
-    ARENA_BYTES_MIN, ArenaConfig, CanonicalContext, Hsm, HsmConfig, MemoryRoot, ParsedCiphertext,
-    RecoverySecret, SealedToken,
-};
+use keyward_hsm::{CanonicalContext, Hsm, ParsedCiphertext, SealedToken};
 use keyward_model::KeyId;
-use keyward_snapshot::{Reader, RowControl, SnapshotError};
-use keyward_state::{Batch, MemStore, RestorePlan, State, Store, Table, preview_restore};
+use keyward_state::{MemStore, RestorePlan, State, Store, Table, preview_restore};
 use parking_lot::Mutex;
 
 use super::TIMEOUT;
-use super::backup_job::{BackupStore, Job};
+use super::backup_job::Job;
+use super::backup_store::BackupStore;
 use crate::cluster::{CrashKind, operator};
 use crate::faults::FaultSchedule;
 use crate::regions::callers::MultiRegionChange;
@@ -36,7 +32,6 @@ const LOST: usize = 0;
 const OTHER: usize = 1;
 const NODES: usize = 3;
 const CALLERS: u32 = 3;
-const RECOVERY_KEY: [u8; 32] = [7; 32];
 
 struct Disaster {
     seed: u64,
@@ -62,10 +57,6 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     regions.outcome(seed)
 }
 
-fn recovery_key() -> RecoverySecret {
-    RecoverySecret::from_bytes(&RECOVERY_KEY).expect("a recovery key")
-}
-
 impl Disaster {
     fn rng(&self, number: u32) -> SimRng {
         SimRng::new(self.seed, RngStream::Fault(number))
@@ -74,16 +65,11 @@ impl Disaster {
     async fn play(&self) -> Result<(), String> {
         self.regions.set_up().await?;
         let (cluster, mut rng) = (&self.regions.clusters[LOST], self.rng(0));
-        let jobs = (1..=1 + u32::from(rng.permille(400))).map(|number| {
-            Job {
-                cluster: Arc::clone(cluster),
-                store: Arc::clone(&self.store),
-                rng: self.rng(number),
-            }
-            .run()
-        });
+        cluster.set_recovery_key().await?;
+        let jobs = 1..=1 + u32::from(rng.permille(400));
+        let jobs = jobs.map(|number| Job::new(cluster, &self.store, self.rng(number)).run());
         let life = async {
-            self.enable_rule().await?;
+            cluster.enable_backup_rule().await?;
             let callers = join_all((0..CALLERS).map(|number| self.call(self.rng(10 + number))));
             select(pin!(self.disturb(&mut rng)), callers).await;
             Ok(())
@@ -95,28 +81,6 @@ impl Disaster {
             return Err(format!("A NODE FAILED: {failure}"));
         }
         self.check_restore()
-    }
-
-    async fn enable_rule(&self) -> Result<(), String> {
-        let mut result = Ok(());
-        for _ in 0..20 {
-            let enabled = self.regions.clusters[LOST].operate(0, |kms| async move {
-                let (who, cluster, key) = (operator(), &kms.cluster, recovery_key().public_key());
-                kms.operate("SetRecoveryKey", &who, TIMEOUT, |call| {
-                    cluster.set_recovery_key(call, &key, None)
-                })
-                .await?;
-                kms.operate("SetBackupRule", &who, TIMEOUT, |call| {
-                    cluster.set_backup_rule(call, true, "")
-                })
-                .await
-            });
-            result = enabled.await;
-            if result.is_ok() {
-                break;
-            }
-        }
-        result.map_err(|why| format!("THE RULE STAYS OFF: {why}"))
     }
 
     /// Injects faults until the moment of the disaster.
@@ -221,26 +185,9 @@ impl Disaster {
     }
 
     fn restore(&self) -> Result<(Arc<Hsm>, MemStore, State), Box<dyn Error>> {
-        // Opening draws no random numbers, so the seed still decides everything.
-        let entropy = Arc::new(OsEntropy);
-        let root = Arc::new(MemoryRoot::new(b"a new machine", entropy.clone(), true)?);
-        let arena = ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked: true };
-        let hsm = Hsm::new(root, entropy, &HsmConfig { cache_max_entries: 64, arena })?;
-        let file = self.store.lock().fetch()?;
-        let mut reader = Reader::open(&file[..])?;
-        let headers = reader.part_headers().chain([reader.header()]);
-        for recovery in headers.filter_map(|header| header.recovery.as_ref()) {
-            hsm.open_recovered(&recovery_key(), &recovery.domain_keys()?)?;
-        }
-        reader.open_parts(&hsm)?;
-        let (opener, mut batch) =
-            (hsm.open_file_key(&reader.header().file_key()?)?, Batch::default());
-        reader.rows::<SnapshotError>(opener, &mut |table, key, value| {
-            batch.put(table, key, value.to_vec());
-            Ok(RowControl::Continue)
-        })?;
-        let rows = MemStore::default();
-        rows.write(batch, true)?;
+        let store = self.store.lock();
+        let (newest, _) = *store.ends().first().ok_or("the store has no snapshot")?;
+        let (hsm, rows) = store.open(newest, i64::MAX)?;
         let (state, _) = preview_restore(&State::load(&rows)?, &RestorePlan::default())?;
         Ok((hsm, rows, state))
     }

@@ -21,9 +21,9 @@ use crate::sleep;
 /// Longer than a waiting period.
 const OUTAGE: Duration = Duration::from_millis(8 * Timestamp::DAY_MS.unsigned_abs());
 /// How soon a node must serve after its start.
-const SERVES_WITHIN: Duration = Duration::from_secs(20);
+pub(super) const SERVES_WITHIN: Duration = Duration::from_secs(20);
 /// After this, a node has written all that it has acknowledged to its state store.
-const WRITTEN_WITHIN: Duration = Duration::from_millis(300);
+pub(super) const WRITTEN_WITHIN: Duration = Duration::from_millis(300);
 
 /// The disks of a Region at one moment. Their state also serves as a snapshot.
 #[derive(Clone)]
@@ -48,18 +48,33 @@ impl Return {
         [Self::OldDisks, Self::OldDisks, Self::Recovery, Self::Restore, Self::RestoreWithSource];
 }
 
-/// Restores the state in `store` as `keyward snapshot restore` does, with the roots of the machine.
-fn restore_into(
+pub(super) fn source_of(store: &MemStore) -> io::Result<RestoreSource> {
+    let mut source = None;
+    store.read_snapshot(&mut |rows| RestoreSource::read(rows, &[]).map(|it| source = Some(it)))?;
+    source.ok_or_else(|| io::Error::other("it has no state"))
+}
+
+/// Makes the stores of an image those of a survivor, as `keyward cluster recover` does. `lost` is the id of
+/// a node that it has never had.
+pub(super) fn recover(
+    (node, log, state): (NodeId, &MemStore, &MemStore),
+    (history, lost): ([u8; 16], NodeId),
+) -> io::Result<()> {
+    let mut summary = summarize_stores::<SimEnv>(log, state)?;
+    summary.members.insert(lost, ("lost:4410".to_owned(), true));
+    force_single_member::<SimEnv>(log, &summary, node, history)
+}
+
+/// Restores the state in `store` as `keyward backup restore` does, with the roots of the machine. Returns
+/// the new log.
+pub(super) fn restore_into(
     cluster: &Cluster,
     store: &MemStore,
-    source: Option<&MemStore>,
+    sources: &[RestoreSource],
     (history, node): ([u8; 16], NodeId),
 ) -> io::Result<MemStore> {
-    let (mut state, mut sources) = (State::load(store)?, Vec::new());
-    if let Some(source) = source {
-        source
-            .read_snapshot(&mut |rows| RestoreSource::read(rows, &[]).map(|it| sources.push(it)))?;
-    }
+    let mut state = State::load(store)?;
+    let inherited = sources.iter().flat_map(|source| source.state().journal().restored.clone());
     let domain_keys = sources.iter().flat_map(|source| source.state().domain_keys.values());
     let copies =
         domain_keys.flat_map(|key| key.sealed.copies.iter().map(|it| (key.sealed.id, it.clone())));
@@ -70,7 +85,8 @@ fn restore_into(
         lost: state_position(store)?.members,
         roots: cluster.recorded_roots(0).into_iter().map(|(root, _)| root).collect(),
         copies: copies.collect(),
-        ..RestorePlan::from_sources(&state, &sources, &[], &|_| !on(Bug::LaterMaterialIgnored))
+        passed: inherited.filter(|_| on(Bug::MergesInherited)).collect(),
+        ..RestorePlan::from_sources(&state, sources, &[], &|_| !on(Bug::LaterMaterialIgnored))
     };
     let (mut batch, log) = (Batch::default(), MemStore::default());
     restore(&mut state, &mut batch, &plan).map_err(io::Error::other)?;
@@ -108,16 +124,15 @@ impl Operator {
             Return::OldDisks => {
                 State::load(&state).map(|it| self.untold[at] = Some(it.history_id()))
             }
-            Return::Recovery => summarize_stores::<SimEnv>(&log, &state).and_then(|mut summary| {
-                summary.members.insert(new_node, ("lost:4410".to_owned(), true));
-                force_single_member::<SimEnv>(&log, &summary, node, history)
-            }),
+            Return::Recovery => recover((node, &log, &state), (history, new_node)),
             Return::Restore | Return::RestoreWithSource => {
                 let source = (how == Return::RestoreWithSource).then_some(&latest);
                 if source.is_some() {
                     self.oracle.seen[at].merge(seen_since);
                 }
-                let restored = restore_into(cluster, &state, source, (history, new_node));
+                let sources: io::Result<Vec<_>> = source.into_iter().map(source_of).collect();
+                let restored =
+                    sources.and_then(|it| restore_into(cluster, &state, &it, (history, new_node)));
                 restored.map(|new_log| (node, log) = (new_node, new_log))
             }
         };
@@ -137,7 +152,7 @@ impl Operator {
         let (_, _, state) = images[images.len() - 1].disks.clone().into_stores();
         let (mut history, node) = ([0; 16], 1000 + NodeId::from(step));
         self.rng.fill(&mut history);
-        let log = restore_into(cluster, &state, None, (history, node))
+        let log = restore_into(cluster, &state, &[], (history, node))
             .map_err(|why| format!("A RETURN FAILS (a copy): {why}"))?;
         let copy = cluster.machine_for_copy(self.rng.next_u64()).ok_or("no machine")?;
         copy.install(0, node, log, state);

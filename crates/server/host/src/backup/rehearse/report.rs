@@ -3,11 +3,11 @@
 use std::time::Duration;
 
 use keyward_proto::v1;
-use keyward_snapshot::Header;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, objects, outln, print_fields, print_list};
 use serde_json::{Value, json};
 
+use super::restore::Copy;
 use crate::backup::format_time;
 
 const COLUMNS: [&str; 3] = ["KeyArn", "KeyMaterialId", "Reason"];
@@ -40,17 +40,15 @@ impl Results {
 }
 
 pub struct Report {
-    /// The path or URL of the snapshot.
-    location: String,
-    header: Header,
+    copy: Copy,
     age: Duration,
     results: Results,
 }
 
 impl Report {
-    pub fn new(location: String, header: Header, now_ms: i64) -> Self {
-        let age = u64::try_from(now_ms.saturating_sub(header.taken_ms)).unwrap_or(0);
-        Self { location, header, age: Duration::from_millis(age), results: Results::default() }
+    pub fn new(copy: Copy, now_ms: i64) -> Self {
+        let age = u64::try_from(now_ms.saturating_sub(copy.header.taken_ms)).unwrap_or(0);
+        Self { copy, age: Duration::from_millis(age), results: Results::default() }
     }
 
     pub fn add(&mut self, page: v1::TestKeyMaterialsResponse) {
@@ -61,7 +59,7 @@ impl Report {
     }
 
     pub fn progress(&self) -> String {
-        format!("{} of {} keys", self.results.keys, self.header.keys)
+        format!("{} of {} keys", self.results.keys, self.copy.keys)
     }
 
     /// Prints the results. Fails unless the rehearsal has passed.
@@ -73,7 +71,7 @@ impl Report {
         not_removed: Option<&Failure>,
     ) -> Result<(), Failure> {
         let Results { keys, passed, failed, untested } = &self.results;
-        let mut problems = self.results.problems(self.header.keys);
+        let mut problems = self.results.problems(self.copy.keys);
         if let Some(max_age) = max_age.filter(|max_age| self.age > *max_age) {
             problems.push(format!(
                 "the snapshot is {} s old, and --max-age is {} s: check the backup job",
@@ -81,20 +79,22 @@ impl Report {
                 max_age.as_secs()
             ));
         }
+        problems.extend(self.copy.unmerged.iter().cloned());
         problems.extend(not_removed.map(Failure::to_string));
         let mut warnings = Vec::new();
         if *keys == 0 {
             warnings.push("the snapshot has no key, so this only shows that its node starts");
         }
-        if !self.header.has_recovery_key() {
+        if !self.copy.header.has_recovery_key() {
             warnings
                 .push("no recovery key opens the snapshot, so it is lost with the nodes' roots");
         }
         let mut fields = vec![
-            ("Snapshot", json!(self.location)),
-            ("Region", json!(self.header.region)),
-            ("Taken", json!(format_time(self.header.taken_ms))),
+            ("Snapshot", json!(self.copy.location)),
+            ("Region", json!(self.copy.header.region)),
+            ("Taken", json!(format_time(self.copy.header.taken_ms))),
             ("AgeSeconds", json!(self.age.as_secs())),
+            ("HistoriesMerged", json!(self.copy.merged)),
             ("Keys", json!(keys)),
             ("MaterialsPassed", json!(passed)),
             ("RemovedLeftovers", json!(removed_leftovers)),
@@ -117,7 +117,7 @@ impl Report {
             return Ok(());
         }
         Err(Failure::new(format!("the rehearsal has failed: {}", problems.join("; ")))
-            .next("see \"If it fails\" in docs/operate/rehearsals.md"))
+            .next("see docs/operate/backups.md#if-a-rehearsal-fails"))
     }
 }
 

@@ -78,12 +78,12 @@ pub struct AuditLosses {
     switched: BTreeMap<KeyId, (i64, bool)>,
 }
 
-/// Returns the trails in the source directories, and the copies in `stored`. `backup_ms` is when
+/// Returns the trails in the source directories, and the copies in each store. `backup_ms` is when
 /// the snapshot was taken.
 pub fn trails(
     (backup, backup_ms): (&State, i64),
     sources: &Sources,
-    stored: &[PathBuf],
+    stores: &[Vec<PathBuf>],
 ) -> Vec<Trail> {
     let ends = sources.with_origins().map(|(state, origin)| match origin {
         Origin::Snapshot { taken_ms } => (state, *taken_ms),
@@ -115,13 +115,16 @@ pub fn trails(
         directory.is_dir().then(|| trail(directory, CALL_MS_MAX, &[state]))
     });
     let states: Vec<&State> = std::iter::once(backup).chain(sources.states()).collect();
-    let nodes: Vec<_> = stored.iter().map(node_in).collect();
-    let copies = stored.iter().zip(&nodes).map(|(directory, node)| {
-        // After a start from old disks, a node has several chains, and a head may belong to any.
-        let is_only_chain = nodes.iter().filter(|other| *other == node).count() == 1;
-        trail(directory.clone(), 0, if is_only_chain { &states } else { &[] })
-    });
-    own.chain(copies).collect()
+    let mut trails: Vec<Trail> = own.collect();
+    for stored in stores {
+        let nodes: Vec<_> = stored.iter().map(node_in).collect();
+        trails.extend(stored.iter().zip(&nodes).map(|(directory, node)| {
+            // After a start from old disks, a node has several chains, and a head may belong to any.
+            let is_only_chain = nodes.iter().filter(|other| *other == node).count() == 1;
+            trail(directory.clone(), 0, if is_only_chain { &states } else { &[] })
+        }));
+    }
+    trails
 }
 
 fn time_of(line: &str) -> Option<i64> {

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use keyward_env::{Env, RealEnv};
+use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::KeyId;
 use keyward_snapshot::Header;
-use keyward_state::{JournalPosition, State};
+use keyward_state::{JournalPosition, Place, State};
 
 use super::RestoreArgs;
 use super::sources::{Source, Sources};
@@ -27,12 +27,17 @@ const HOW_TO_NAME: &str =
 pub struct StoredEnd {
     /// The name of its snapshot.
     pub name: String,
-    /// A state that includes one of these positions needs nothing of the end. Empty before Region
-    /// version 11.
-    pub positions: Vec<JournalPosition>,
-    /// Whether its snapshot is the newest of the store.
+    /// A state that includes one of these places needs nothing of the end. Empty before Region version 11.
+    pub places: Vec<Place>,
+    /// Whether it is the newest state of the stores.
     pub is_newest: bool,
-    /// The snapshot with its parts, as far as they could be read.
+    /// Downloads it. A restore does that only if it needs the end.
+    pub fetch: Box<dyn Fn() -> LocalBoxFuture<'static, FetchedEnd>>,
+}
+
+/// What could be read of an end.
+pub struct FetchedEnd {
+    /// The snapshot with its parts.
     pub file: Option<PathBuf>,
     /// Why the file is absent, or lacks changes.
     pub flaw: Option<String>,
@@ -82,7 +87,7 @@ impl Trust {
         let reader = open(file, "checking the signature")?;
         let header = reader.header().clone();
         let trailer = RealEnv.blocking(move || reader.skip()).await?;
-        let is_vouched = header.position().is_some_and(|it| self.state.includes(it));
+        let is_vouched = header.standing().place().is_some_and(|it| self.state.includes(&it));
         let current = self.state.region.iter().map(|facts| &facts.ca_certificate);
         let mut signers = current.chain(self.authorities.iter().filter(|_| is_vouched));
         let is_signed = signers.any(|it| verify_signer(&header, &trailer, it).is_ok());
@@ -104,13 +109,14 @@ impl Ends {
             Some((file, source)) => Trust::of(source.state(), open(file, "reading")?.header()),
             None => Trust::of(backup, header),
         };
-        for end in stored.iter().filter(|it| !it.positions.iter().any(|at| backup.includes(*at))) {
-            if let Some(passed) = end.positions.iter().find(|at| sources.have_passed(at)) {
-                ends.passed.push(*passed);
+        for end in stored.iter().filter(|it| !it.places.iter().any(|at| backup.includes(at))) {
+            if let Some(passed) = end.places.iter().find(|at| sources.have_passed(at)) {
+                ends.passed.push(passed.position);
                 continue;
             }
-            let Some(file) = &end.file else {
-                ends.leave(end, end.flaw.clone().unwrap_or_default());
+            let FetchedEnd { file, flaw } = (end.fetch)().await;
+            let Some(file) = &file else {
+                ends.leave(end, flaw.unwrap_or_default());
                 continue;
             };
             let source = async {
@@ -123,7 +129,7 @@ impl Ends {
                     if end.is_newest {
                         trust = Trust::of(source.state(), &header);
                     }
-                    read.push((end, source));
+                    read.push(((end, flaw), source));
                 }
                 Ok(None) => ends.leave(
                     end,
@@ -157,7 +163,13 @@ impl Ends {
         Ok(ends)
     }
 
-    fn add(&mut self, end: &StoredEnd, source: Source, rivals: &[State], sources: &mut Sources) {
+    fn add(
+        &mut self,
+        (end, flaw): (&StoredEnd, Option<String>),
+        source: Source,
+        rivals: &[State],
+        sources: &mut Sources,
+    ) {
         let contested = contested(source.state(), rivals);
         // Other Regions know of its deletion, so such a key cannot come back closed.
         if let Some(key) = contested.iter().find(|key| key.is_multi_region()) {
@@ -167,8 +179,8 @@ impl Ends {
         }
         self.contested.extend(contested);
         sources.all.push(source);
-        match &end.flaw {
-            Some(flaw) => self.leave(end, flaw.clone()),
+        match flaw {
+            Some(flaw) => self.leave(end, flaw),
             None => self.merged.push(end.name.clone()),
         }
     }

@@ -10,6 +10,7 @@ use keyward_model::{KeyId, Timestamp};
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::{
     EndedAccess, RegionFacts, RestorePlan, State, Timers, is_deleted_later, preview_restore,
+    sort_by_rank,
 };
 use keyward_terminal::{ConnectArgs, Failure};
 
@@ -80,8 +81,9 @@ impl Plan {
         let ends =
             Ends::merge(stored, (args, &offline_hsm), (&backup.state, &header), &mut sources);
         let ends = ends.await?;
-        let newest = sources.states().chain([&backup.state]).max_by_key(|state| state.time);
-        let had_backup_rule = newest.is_some_and(|state| state.journal().is_required);
+        let mut states: Vec<_> = sources.states().chain([&backup.state]).collect();
+        sort_by_rank(&mut states, |state| (state.rank(), state.time));
+        let had_backup_rule = states.last().is_some_and(|state| state.journal().is_required);
         let mut in_doubt = &ends.contested - &BTreeSet::from_iter(args.resurrect.iter().copied());
         for source in sources.all.iter_mut().filter(|_| args.later.newest.is_some()) {
             let changed = source.content.go_back_to(&backup.state, &args.later.undo);
@@ -93,7 +95,7 @@ impl Plan {
         // The nodes may have moved since the backup.
         let mut members = backup.position.members.clone();
         let mut stored: Vec<_> = sources.all[args.tombstones.len()..].iter().collect();
-        stored.sort_by_key(|source| source.state().time);
+        sort_by_rank(&mut stored, |source| (source.state().rank(), source.state().time));
         members.extend(stored.into_iter().flat_map(|source| source.members.clone()));
         if !args.rehearsal {
             let running = query_members(&first.tls(), &members).await?;

@@ -10,8 +10,8 @@ use keyward_model::NodeId;
 use keyward_raft::{POSITION_ROW, read_stopped_stores, state_position};
 use keyward_snapshot::{Reader, RowControl, SnapshotError};
 use keyward_state::{
-    Batch, JournalPosition, MemStore, RegionSummary, RestoreSource, SourceRows, SourceSecret,
-    State, Store, Table,
+    Batch, MemStore, Place, RegionSummary, RestoreSource, SourceRows, SourceSecret, State, Store,
+    Table,
 };
 
 use super::RestoreArgs;
@@ -50,6 +50,7 @@ fn unusable(path: &Path, why: impl Into<String>) -> RestoreError {
 }
 
 /// Returns the data directory that a source names: the source itself, or `data` in it.
+#[must_use]
 pub fn data_directory(source: &Path) -> PathBuf {
     let inner = source.join("data");
     if inner.join("state").is_dir() { inner } else { source.to_owned() }
@@ -110,10 +111,10 @@ impl Sources {
         self.all.iter().map(|source| (source.state(), &source.origin))
     }
 
-    /// Returns whether a source has all changes up to a position.
-    pub fn have_passed(&self, position: &JournalPosition) -> bool {
+    /// Returns whether a source has all changes up to a place.
+    pub fn have_passed(&self, place: &Place) -> bool {
         let mut whole = self.all.iter().filter(|it| !matches!(it.origin, Origin::Incomplete));
-        whole.any(|source| source.content.passed().contains(position))
+        whole.any(|source| source.content.has_passed(place))
     }
 
     pub fn into_contents(self) -> Vec<RestoreSource> {

@@ -26,6 +26,7 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
         ));
     }
     if let Some(store) = store {
+        warnings.extend(store.guesses.iter().cloned());
         let old = store.unread_records.iter().filter(|(_, is_recent)| !is_recent);
         for (what, causes) in [
             ("snapshots of unknown histories", Vec::from_iter(&store.unread_snapshots)),
@@ -101,8 +102,9 @@ fn other_root(plan: &Plan) -> Option<String> {
 fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let Plan { header, first, result, ended, .. } = plan;
     let has_gaps = args.later.with_gaps.is_some();
-    let later = plan.changes.later.iter().filter(|state| state.time >= result.time && !has_gaps);
-    let known_until = later.max_by_key(|state| state.time).map(State::date);
+    let newest = plan.changes.newest(&plan.backup.state);
+    let known_until =
+        (!std::ptr::eq(newest, &plan.backup.state) && !has_gaps).then(|| newest.date());
     let source = match known_until {
         Some(_) => {
             if args.tombstones.is_empty() {
@@ -134,8 +136,8 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         !operator.is_disabled() && certificates.any(|record| !record.revoked && !record.superseded)
     });
     let authority = |state: &State| state.region.as_ref().map(|it| it.ca_certificate.clone());
-    let mut later = plan.changes.later.iter().filter(|state| state.time >= result.time);
-    let has_replaced_authority = later.any(|state| authority(state) != authority(result));
+    let has_replaced_authority = authority(newest) != authority(result);
+    let is_old = plan.changes.began > plan.backup.state.date().plus_days(TOMBSTONE_KEPT_DAYS - 1);
     let all = [
         (true, unknown.as_str()),
         (
@@ -188,7 +190,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
              deletion may have been cancelled after the backup. Schedule it again if it is still \
              wanted.",
         ),
-        (result.peer_regions().next().is_some(), tombstones.as_str()),
+        (is_old && result.peer_regions().next().is_some(), tombstones.as_str()),
         (
             !ended.seals.is_empty(),
             "The shares of the accounts in BreakGlassSealsEnded open nothing any more. Run `keyward \

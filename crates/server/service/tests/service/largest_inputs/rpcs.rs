@@ -138,6 +138,8 @@ async fn of_backups(grpc: &Grpc<'_>) {
         snapshot: "s".repeat(256),
         snapshot_number: number,
         ends: vec![v1::JournalPosition { number, mark: 1 }; 2],
+        stretch: Some(number),
+        rank: Some(number),
     };
     let (store, histories) = ("s".repeat(2048), Vec::from_iter((1..=256).map(stored)));
     call!(grpc, ReportStoreRequest, store = store.clone(), histories = histories);

@@ -188,6 +188,10 @@ impl Tx<'_> {
             next.introduced = next.introduced.max(after_current);
         }
         self.put_external_key(key);
+        if self.state.version() >= RegionVersion::STORE_RECORDS {
+            // A restore may drop material that is only staged, so the backup must know of the rotation.
+            self.await_backup_of(id, staged);
+        }
         Ok(Reply::Introduced(staged))
     }
 

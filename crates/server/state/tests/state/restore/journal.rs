@@ -28,13 +28,7 @@ impl Region {
     /// Returns the position after the command, unless it fails.
     fn run(&mut self, command: Command) -> Option<JournalPosition> {
         self.2 += 1;
-        let envelope = Envelope {
-            id: self.2.to_be_bytes(),
-            time: self.0.time,
-            command,
-            call: None,
-            author: None,
-        };
+        let envelope = Envelope::new(self.2.to_be_bytes(), self.0.time, command);
         let mut batch = Batch::default();
         let outcome = apply(&mut self.0, &mut batch, &envelope);
         self.1.write(batch, true).expect("written");

@@ -16,6 +16,8 @@ use super::{key, material, region_of, root, token};
 struct Region {
     state: State,
     store: MemStore,
+    /// Another one stands for a start of the nodes.
+    writer: u64,
 }
 
 fn account() -> AccountId {
@@ -23,13 +25,7 @@ fn account() -> AccountId {
 }
 
 fn envelope(second: u8, command: Command) -> Envelope {
-    Envelope {
-        id: [second; 16],
-        time: Timestamp(1000 * i64::from(second)),
-        command,
-        call: None,
-        author: None,
-    }
+    Envelope::new([second; 16], Timestamp(1000 * i64::from(second)), command)
 }
 
 fn create(key: KeyId, number: u8) -> Command {
@@ -52,12 +48,13 @@ fn tag(number: u8, value: &str) -> Command {
 impl Region {
     fn new() -> Self {
         let (state, store) = region_of(RegionVersion::NEWEST);
-        Self { state, store }
+        Self { state, store, writer: 0 }
     }
 
     fn run(&mut self, second: u8, command: Command) {
         let mut batch = Batch::default();
-        apply(&mut self.state, &mut batch, &envelope(second, command)).expect("done");
+        let envelope = Envelope { writer: self.writer, ..envelope(second, command) };
+        apply(&mut self.state, &mut batch, &envelope).expect("done");
         self.store.write(batch, true).expect("written");
     }
 
@@ -265,7 +262,8 @@ fn a_principal_is_disabled_if_a_siblings_later_change_overwrites_its_restriction
     for version in [RegionVersion::KEY_STORES, RegionVersion::NEWEST] {
         let with_user = || {
             let (state, store) = region_of(version);
-            let (mut region, arn) = (Region { state, store }, USER.parse().expect("an ARN"));
+            let (mut region, arn) =
+                (Region { state, store, writer: 0 }, USER.parse().expect("an ARN"));
             let kinds = PrincipalKinds { user: true, ..PrincipalKinds::default() };
             region.run(10, Command::CreatePrincipal { arn, kinds, certificate: None });
             region
@@ -289,9 +287,47 @@ fn a_principal_is_disabled_if_a_siblings_later_change_overwrites_its_restriction
 
 #[test]
 fn a_source_that_has_run_on_old_disks_undoes_no_rotation() {
-    let (mut backup, mut old_disks) = (Region::new(), Region::new());
+    let (mut backup, mut old_disks) = (Region::new(), Region { writer: 1, ..Region::new() });
     backup.rotate(10, key(2));
     old_disks.run(50, tag(3, "later"));
     backup.merge(100, &[old_disks.source()], 0);
     assert_eq!(backup.describe(key(2)), (KeyState::Enabled, 2, 10));
+}
+
+#[test]
+fn old_disks_that_have_overtaken_the_backup_undo_no_restriction() {
+    let (mut backup, mut old_disks) = (Region::new(), Region { writer: 1, ..Region::new() });
+    backup.run(10, Command::SetEnabled { key: key(2), enabled: false });
+    old_disks.run(50, tag(3, "first"));
+    old_disks.run(51, tag(3, "second"));
+    assert!(!old_disks.state.includes(&backup.state.place().expect("a place")));
+    backup.merge(100, &[old_disks.source()], 0);
+    assert_eq!(backup.describe(key(2)).0, KeyState::Disabled);
+}
+
+#[test]
+fn a_state_knows_all_its_ancestors_and_where_it_has_left_each() {
+    let mut region = Region::new();
+    region.run(11, Command::SetEnabled { key: key(3), enabled: false });
+    let first = region.source();
+    region.run(12, Command::SetEnabled { key: key(3), enabled: true });
+    for second in [100, 110, 120] {
+        region.merge(second, &[], 0);
+    }
+    assert!(region.state.succeeds(first.state()) && !first.state().succeeds(&region.state));
+    assert_eq!(region.merge(130, &[first], 0), MergedKeys::default());
+    assert_eq!(region.describe(key(3)).0, KeyState::Enabled);
+}
+
+#[test]
+fn a_sibling_whose_clock_was_ahead_has_not_deleted_what_it_never_had() {
+    let (mut ahead, mut restored) = (Region::new(), sibling());
+    ahead.run(250, tag(3, "in the future"));
+    let arn: keyward_model::PrincipalArn =
+        "arn:aws:iam::111122223333:user/a".parse().expect("an ARN");
+    let kinds = PrincipalKinds { user: true, ..PrincipalKinds::default() };
+    restored.run(110, Command::CreatePrincipal { arn: arn.clone(), kinds, certificate: None });
+    restored.merge(120, &[ahead.source()], 0);
+    assert!(!restored.state.principal(&arn).expect("the user").is_disabled());
+    assert!(restored.state.rank() > ahead.state.rank() && restored.state.succeeds(&ahead.state));
 }

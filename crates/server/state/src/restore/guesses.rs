@@ -1,0 +1,46 @@
+//! States from before Region version 18 have no lineage. This module guesses their order from their stamps,
+//! from the parent of their history, and from the runs of their feed. A wrong guess loses no key material.
+
+use keyward_model::Timestamp;
+
+use crate::ids::HistoryId;
+use crate::links::rows::Cursor;
+use crate::state::State;
+
+/// Sorts states or histories, oldest first. `of` returns the rank and the time of each. The time only
+/// separates equal ranks, and gives a place to what has no rank.
+pub fn sort_by_rank<T, Time: Copy + Ord>(all: &mut [T], of: impl Fn(&T) -> (Option<u64>, Time)) {
+    let keys: Vec<_> = all.iter().map(&of).collect();
+    all.sort_by_cached_key(|one| {
+        let (rank, time) = of(one);
+        let of_earlier = || keys.iter().filter(|it| it.1 < time).filter_map(|it| it.0).max();
+        (rank.or_else(of_earlier), rank.is_none(), time)
+    });
+}
+
+/// Returns the histories that a state is known to have followed, each with the stamp that it has reached.
+fn ends(state: &State) -> impl Iterator<Item = (HistoryId, Timestamp)> {
+    let parent = state.history_start.as_ref().and_then(|start| start.parent);
+    parent.into_iter().chain([(state.history_id(), state.time)])
+}
+
+/// Guesses whether `later` has all changes of `earlier`.
+pub(super) fn continues(later: &State, earlier: &State) -> bool {
+    let (history, index, run) = (earlier.history_id(), earlier.feed_head(), earlier.feed_run());
+    // A Region that has started from old disks keeps its history until it notices.
+    ends(later).any(|(id, time)| id == history && time >= earlier.time)
+        && !later.has_lost_changes_before(&Cursor { history, index, run, made: earlier.time })
+}
+
+/// Guesses whether both states have what one of them has from that time.
+pub(super) fn share(state: &State, other: &State, made: Timestamp) -> bool {
+    let since = |it| ends(it).filter(move |(_, until)| made <= *until).map(|(history, _)| history);
+    since(state).any(|history| since(other).any(|it| it == history))
+}
+
+/// Guesses whether a state has known a row that was created at that time. A restored Region has missed
+/// what happened between its backup and its restore.
+pub(super) fn has_seen(state: &State, created: Timestamp) -> bool {
+    let missed = state.history_start.as_ref().and_then(|it| Some((it.parent?.1, it.began)));
+    created <= state.time && !missed.is_some_and(|(from, to)| from < created && created < to)
+}
