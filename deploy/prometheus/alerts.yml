@@ -271,7 +271,7 @@ groups:
           summary: "A copy of {{ $labels.region }} pulls changes from {{ $labels.kms_region }}"
           description: >-
             It is not the one at the endpoints of the link. Stop one of the two, or add the peer bundle of the copy.
-          manual: operate/histories.md#two-live-histories
+          manual: operate/emergencies.md#the-region-exists-twice
 
       - alert: KeywardHistoryConflicts
         expr: max by (kms_region) (keyward_history_conflicts) > 0
@@ -281,7 +281,7 @@ groups:
           summary: "{{ $labels.kms_region }} or a linked Region has lost changes"
           description: >-
             Keys may be missing, or principals disabled. `keyward region history` lists the conflicts.
-          manual: operate/histories.md#conflicts
+          manual: operate/restore.md#conflicts
 
   - name: keyward-disks
     rules:
@@ -400,7 +400,7 @@ groups:
           description: >-
             If its machines are lost, so are all keys. Schedule `keyward backup run`. If that is done, read the errors
             of its job.
-          manual: operate/scheduled-backups.md
+          manual: operate/backups.md#set-up-the-job
 
       - alert: KeywardBackupOld
         expr: |-
@@ -413,7 +413,7 @@ groups:
           description: >-
             Newer keys would be lost with its machines. Read the errors of the job, and run `keyward backup run` by
             hand.
-          manual: operate/scheduled-backups.md
+          manual: operate/backups.md#set-up-the-job
 
       - alert: KeywardBackupBlocksKeys
         expr: max by (kms_region) (keyward_backup_lag_seconds * keyward_backup_rule_enabled * keyward_lease_serving) > 60
@@ -424,7 +424,7 @@ groups:
           description: >-
             Existing keys work, but new revocations are in no backup. Run `keyward backup status`, and read the errors
             of the job.
-          manual: operate/continuous-backup.md#if-the-job-or-the-store-is-down
+          manual: operate/backups.md#if-the-job-or-the-store-is-down
 
       - alert: KeywardBackupStoreDiffers
         expr: max by (kms_region, finding) (keyward_finding{finding=~"backup-unmerged|backup-store-lost"}) == 1
@@ -435,7 +435,7 @@ groups:
           description: >-
             The Region has lost keys or revocations that the store has, or the store has lost its backups.
             `keyward backup status` says which, and names the remedy.
-          manual: operate/continuous-backup.md#if-the-region-and-its-store-differ
+          manual: operate/backups.md#if-the-region-and-its-store-differ
 
       - alert: KeywardKeysWithoutBackup
         expr: max by (kms_region) (keyward_backup_unstored_material_age_seconds * keyward_lease_serving) > 2 * 3600
@@ -446,7 +446,7 @@ groups:
           description: >-
             If its machines are lost, so is all that this material has encrypted. Run `keyward backup run` now, and
             then with `--follow`.
-          manual: operate/continuous-backup.md
+          manual: operate/backups.md#the-backup-rule
 
       - alert: KeywardAuditCopyOld
         expr: |-
@@ -458,7 +458,7 @@ groups:
           summary: "No backup has copied all audit trails of {{ $labels.kms_region }} for over a day"
           description: >-
             Newer records would be lost with their node. `keyward backup run` names the node whose trail it cannot read.
-          manual: operate/scheduled-backups.md
+          manual: operate/backups.md#set-up-the-job
 
       - alert: KeywardNoRecoveryKey
         expr: max by (kms_region) (keyward_recovery_key_set) == 0
@@ -478,7 +478,7 @@ groups:
           summary: "Somebody in {{ $labels.kms_region }} needs key material that a restore may have lost"
           description: >-
             Keep all snapshots and old data directories, and merge them in.
-          manual: operate/histories.md#lost-key-material
+          manual: operate/restore.md#lost-key-material
 
       - alert: KeywardDeletionsOverdue
         expr: min by (kms_region) (keyward_deletions_overdue) > 0
@@ -488,7 +488,7 @@ groups:
           summary: "Deletions in {{ $labels.kms_region }} wait for a decision"
           description: >-
             They happen within seven days, and may no longer be wanted. `keyward region history` lists them.
-          manual: operate/histories.md#overdue-deletions
+          manual: operate/restore.md#overdue-deletions
 
   - name: keyward-expiry
     rules:

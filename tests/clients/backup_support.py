@@ -89,6 +89,13 @@ class Job:
             process.kill()
             process.wait()
 
+    def manifest(self, store: pathlib.Path | None = None) -> pathlib.Path:
+        return max((store or self.store).glob("manifests/*.json"))
+
+    def lose_manifests(self, store: pathlib.Path | None = None) -> None:
+        for file in list((store or self.store).rglob("*.json")):
+            file.unlink()
+
     def parts(self) -> list[pathlib.Path]:
         return sorted(self.store.glob("changes/*/*.part"))
 

@@ -1,4 +1,4 @@
-"""`keyward backup run --follow` and `keyward backup restore` (docs/operate/continuous-backup.md)."""
+"""`keyward backup run --follow` and `keyward backup restore` (docs/operate/backups.md)."""
 
 import contextlib
 import json

@@ -129,15 +129,18 @@ def test_the_region_reports_what_only_its_store_has(forked):
     assert forked.end in forked.site.job.call("backup", "verify").stderr
 
 
-def test_both_commands_make_the_same_plan(forked, tmp_path):
+def test_all_commands_make_the_same_plan(forked, tmp_path):
     site = forked.site
     site.job("fetch", "--snapshot", tmp_path / "newest")
     plans = [
         plan(site, "backup", "restore", "--refuse-losses"),
         plan(site, "snapshot", "restore", tmp_path / "newest", "--store", site.job.store, "--refuse-losses"),
+        plan(site, "backup", "restore", "--from", site.job.store, "--from", tmp_path / "newest"),
     ]
-    one, other = ({name: value for name, value in it.items() if name != "AgeSeconds"} for it in plans)
-    assert one == other
+    one, *others = ({name: value for name, value in it.items() if name != "AgeSeconds"} for it in plans)
+    assert others == [one, one]
+    rehearsed = site.job("rehearse", "--recovery-key", site.recovery_key)
+    assert (rehearsed["Keys"], rehearsed["HistoriesMerged"]) == (one["Keys"], one["HistoriesMerged"])
     assert (one["KeysMerged"], one["HistoriesMerged"]) == ([forked.first], [forked.end])
 
 
@@ -145,7 +148,8 @@ def test_both_commands_make_the_same_plan(forked, tmp_path):
 def test_a_restore_keeps_the_keys_and_revocations_of_both_histories(forked, tmp_path, manifest):
     store = shutil.copytree(forked.site.job.store, tmp_path / "store")
     if manifest == "lost":
-        (store / "manifest.json").unlink()
+        forked.site.job.lose_manifests(store)
+        shutil.rmtree(store / "labels")
     with forked.site.restored("--refuse-losses", store) as (report, app):
         assert all(decrypts(app, blob) for blob in forked.blobs)
         assert not decrypts(app.person("dismissed"), forked.blob)
@@ -263,7 +267,8 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     with job.following():
         for node in region.nodes[:2]:
             node.stop()
-    assert "has changes that this node lacks" in recover(region, "--store", job.store, status=1).stderr
+    shown = region.admin.run(f"cluster recover --config {survivor.config} --store {job.store}")
+    assert "has changes that this node lacks" in shown.stderr
     recover(region)
     survivor.start()
     survivor.wait_ready()
@@ -277,10 +282,9 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     region.admin.run("backup status", status=1)
 
     # The remedy of the manual.
-    page = (ROOT / "docs/operate/continuous-backup.md").read_text()
-    restore = page.split("## If the Region and its store differ")[1].split("keyward backup restore")[1].split("&&")[0]
+    page = (ROOT / "docs/operate/restore.md").read_text()
+    restore = page.split("## Merge a source afterwards")[1].split("keyward backup restore")[1].split("&&")[0]
     survivor.stop()
-    assert "has another history" in recover(region, "--store", job.store, status=1).stderr
     before = (survivor.directory / "data").rename(survivor.directory / "before")
     for path, own in [("/var/backups/keyward/eu-west-1", job.store), ("/var/lib/keyward.before-merge", before)]:
         restore = restore.replace(path, str(own))
@@ -291,6 +295,25 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     assert job("run")["Problems"] == []
     region.admin("backup status")
     region.app(f"key encrypt {key}")
+
+
+def test_a_recovery_takes_what_only_the_store_has(region):
+    job, survivor = region.job, region.nodes[-1]
+    survivor.stop()
+    key = region.app(f"key create --endpoint {region.nodes[0].address}")["KeyId"]
+    job.call("backup", "run")
+    for node in region.nodes[:2]:
+        node.stop()
+    # A failure leaves the survivor as it was.
+    assert "absent.key" in recover(region, "--store", job.store, "--recovery-key", "absent.key", status=None).stderr
+    assert (survivor.directory / "data/state").is_dir()
+    assert recover(region, "--store", job.store).stdout.startswith("Complete up to")
+    assert (survivor.directory / "data.before-recovery/state").is_dir()
+    survivor.start()
+    survivor.wait_ready()
+    region.app(f"key encrypt {key}")
+    assert job("run")["Problems"] == []
+    region.admin("backup status")
 
 
 def test_a_recovery_that_loses_nothing_raises_no_alarm_and_closes_no_key(region):

@@ -39,14 +39,17 @@ def test_retention_neither_deletes_nor_counts_a_later_snapshot(job):
     assert job.snapshots() == [os.path.basename(report["Snapshot"]), later]
 
 
-def test_fetch_does_not_choose_a_snapshot_from_the_future(job, tmp_path):
-    name, target = os.path.basename(job("run")["Snapshot"]), tmp_path / "fetched.snapshot"
-    # The name is right, so it is this machine's clock that differs from that of the Region.
-    behind = {"LD_PRELOAD": shifted_clock(tmp_path, minutes=-45)}
-    refusal = job.fails("fetch", "--snapshot", target, **behind)
-    assert name in refusal and "clock" in refusal and "--name" in refusal
-    assert not target.exists()
-    assert job("fetch", "--snapshot", target, "--name", name, **behind)["Name"] == name
+def test_the_clock_of_a_restore_does_not_choose_the_snapshot(job, tmp_path):
+    name = [os.path.basename(job("run")["Snapshot"]) for _ in range(2)][-1]
+    assert job("fetch", "--snapshot", "fetched", LD_PRELOAD=shifted_clock(tmp_path, minutes=-45))["Name"] == name
+
+
+def test_a_forged_label_hides_no_snapshot_from_a_restore(job):
+    newest = [os.path.basename(job("run")["Snapshot"]) for _ in range(2)][-1]
+    (label,) = job.store.glob(f"labels/{newest}.*")
+    label.rename(label.with_name(f"{newest}.{'0' * 32}-0-0-0-0-0"))
+    assert job.snapshots()[0] == newest
+    assert job("fetch", "--snapshot", "fetched")["Name"] == newest
 
 
 def test_a_further_trail_does_not_hide_a_replaced_one(binary, job, tmp_path):
@@ -60,9 +63,9 @@ def test_a_further_trail_does_not_hide_a_replaced_one(binary, job, tmp_path):
             records -= other("run")["AuditRecords"]
     shutil.rmtree(job.store / "audit")
     shutil.copytree(other.store / "audit", job.store / "audit")
-    own, forged = (json.loads((one.store / "manifest.json").read_text()) for one in [job, other])
+    own, forged = (json.loads(one.manifest().read_text()) for one in [job, other])
     empty = {"Heads": {"First": 0, "Heads": []}, "Committed": 0}
-    (job.store / "manifest.json").write_text(json.dumps(own | {"Trails": forged["Trails"] | {"node-1.2": empty}}))
+    job.manifest().write_text(json.dumps(own | {"Trails": forged["Trails"] | {"node-1.2": empty}}))
     assert "node-1.2 reaches no head that the Region has signed" in job.fails("verify")
     assert re.search(r"node-1/\S+ record \d+: [^;]*the chain was rewritten", job.fails("verify", "--online"))
 

@@ -1,4 +1,4 @@
-"""Key material waits for its backup (docs/operate/continuous-backup.md)."""
+"""Key material waits for its backup (docs/operate/backups.md)."""
 
 import base64
 import os

@@ -172,6 +172,8 @@ def test_a_bucket_that_forbids_replacing_objects(s3_regions, job, store):
     assert [(trail["Status"], trail["Unprotected"]) for trail in job.trails().values()] == [("intact", 0)]
     store.is_write_once = False
     job("run")
+    job("run")
+    assert all(len([it for it in versions if it is not None]) == 1 for versions in store.versions.values())
     assert len([name for name in store.objects if "/manifests/0" in name]) == 9
 
 

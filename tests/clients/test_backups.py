@@ -167,7 +167,7 @@ def test_a_store_belongs_to_one_region(regions, stored):
         output = stored.fails("run", "--keep-snapshots", 1, "--no-renew", **regions.env[OTHER_REGION])
         assert "the backups of another Region" in output
         assert stored.snapshots() == before
-        (stored.store / "manifest.json").unlink(missing_ok=True)
+        stored.lose_manifests()
 
 
 def test_retention_deletes_only_old_files_of_its_own(stored):
@@ -218,7 +218,7 @@ DAMAGE = {
     "middle file": (lambda job: audit_files(job)[1].unlink(), "missing"),
     "newest file": (lambda job: audit_files(job)[2].unlink(), "the trail ends here"),
     "whole trail": (lambda job: shutil.rmtree(job.store / "audit"), "the trail ends here"),
-    "manifest": (lambda job: (job.store / "manifest.json").write_text("{"), "no usable manifest"),
+    "manifest": (lambda job: job.manifest().write_text("{"), "no usable manifest"),
     "cut snapshot": (lambda job: os.truncate(newest_snapshot(job), 3000), ".snapshot: "),
     "changed snapshot": (lambda job: flip_bit(newest_snapshot(job)), "signature"),
     "old snapshot": (
@@ -252,10 +252,8 @@ def test_verify_compares_with_the_authority_and_the_heads_that_it_is_given(regio
     stored("run", "--to", "other", "--no-renew", **other)
     shutil.rmtree(stored.store / "audit")
     shutil.copytree(stored.directory / "other/audit", stored.store / "audit")
-    manifest, forged = (
-        json.loads((stored.directory / name / "manifest.json").read_text()) for name in ["store", "other"]
-    )
-    (stored.store / "manifest.json").write_text(json.dumps(manifest | {"Trails": forged["Trails"]}))
+    manifest, forged = (json.loads(stored.manifest(stored.directory / it).read_text()) for it in ["store", "other"])
+    stored.manifest().write_text(json.dumps(manifest | {"Trails": forged["Trails"]}))
     for options in [[], ["--online"]]:
         assert "the chain was rewritten" in stored.fails("verify", *options)
     # The next run keeps the evidence, and copies the true records beside it.

@@ -1,4 +1,4 @@
-"""Runs the commands of docs/operate/setup.md and lost-machines.md unchanged, on four machines with their names.
+"""Runs the commands of docs/operate/setup.md and emergencies.md unchanged, on four machines with their names.
 
 The machines are systemd-nspawn containers, on a bridge in a network namespace of its own. That needs root.
 """
@@ -22,7 +22,7 @@ from support import ROOT, TIMEOUT_SECONDS, run, wait_until
 pytestmark = pytest.mark.integration
 
 PAGE = ROOT / "docs/operate/setup.md"
-REPAIRS = ROOT / "docs/operate/lost-machines.md"
+REPAIRS = ROOT / "docs/operate/emergencies.md"
 FIRST = "kms.example.com"
 NODES = [f"kms-{number}.example.com" for number in (1, 2, 3)]
 ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate([FIRST, *NODES], 10)}
@@ -48,7 +48,7 @@ print(rounds)
 
 def commands(page):
     """Returns the commands under each heading of a page."""
-    sections = re.findall(r"^##? (.*?)\n(.*?)(?=^## |\Z)", page.read_text(), re.DOTALL | re.MULTILINE)
+    sections = re.findall(r"^#{1,3} (.*?)\n(.*?)(?=^###? |\Z)", page.read_text(), re.DOTALL | re.MULTILINE)
     return {
         title: "".join(re.findall(r"^```sh\n(.*?)^```", text, re.DOTALL | re.MULTILINE)) for title, text in sections
     }
@@ -345,11 +345,11 @@ def test_a_lost_node_is_replaced(site, decrypts):
     members = site.members()
     key = site.operator("echo $KEYWARD_OPERATOR_KEY")
     site.operator(f"keyward cluster prepare wrong; mv {key} right.key; mv wrong/operator.key {key}")
-    result = site.paste("One node")
+    result = site.paste("One node is lost")
     site.operator(f"mv right.key {key}")
     assert result.returncode != 0, result.stdout + result.stderr
     assert site.members() == members
-    site.repair("One node")
+    site.repair("One node is lost")
     assert decrypts()
     site.operator("keyward backup verify --from /var/backups/keyward/eu-west-1")
     assert ("warning", "recovery-key") in findings(site.operator("keyward diagnose"))
@@ -361,13 +361,13 @@ def test_the_backup_and_the_recovery_key_replace_all_nodes(site, aws, tmp_path):
     for loss in ["first", "second"]:
         checks.append(encrypt_with_new_key(aws, tmp_path / loss))
         site.replace(*NODES)
-        site.repair("All nodes")
+        site.repair("All nodes are lost")
         assert all(decrypts() for decrypts in checks)
         site.operator("keyward diagnose; test -s region/new-operator/operator.key")
         assert site.private_keys_on_first_node() == ""
 
 
-@pytest.mark.parametrize("title", ["All nodes", "One node"])
+@pytest.mark.parametrize("title", ["All nodes are lost", "One node is lost"])
 def test_a_repair_that_is_pasted_again_leaves_the_working_region_alone(site, decrypts, backups, title):
     before = site.members(), backups()
     result = site.paste(title)
@@ -382,7 +382,7 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
     site.replace(*NODES)
     before = backups()
     site.operator("keyward cluster prepare other; mv region/recovery.key right.key; mv other/recovery.key region/")
-    result = site.paste("All nodes")
+    result = site.paste("All nodes are lost")
     site.operator("mv right.key region/recovery.key")
     assert result.returncode != 0, result.stdout + result.stderr
     assert backups() == before
@@ -391,5 +391,5 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
     for name in NODES:
         site.machines[name].run("test ! -e /etc/keyward -a ! -e /lib/systemd/system/keyward.service")
 
-    site.repair("All nodes")
+    site.repair("All nodes are lost")
     assert decrypts()

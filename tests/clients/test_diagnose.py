@@ -137,7 +137,7 @@ def test_a_root_in_a_plain_file_beside_stronger_ones_is_a_problem(binary, tmp_pa
         (tmp_path / "region").mkdir()
         (tmp_path / "region/env").write_text("")
         (tmp_path / "region/keyward.toml").write_text('[root]\nprovider = "file"\n')
-        repair = (ROOT / "docs/operate/lost-machines.md").read_text().split("## One node")[1].split("```")[1]
+        repair = (ROOT / "docs/operate/emergencies.md").read_text().split("## One node")[1].split("```")[1]
         env = regions.env[REGION] | {"PATH": f"{os.path.dirname(binary)}:{os.environ['PATH']}"}
         script = "prepare() { echo prepared; exit 1; }" + repair.removeprefix("sh")
         result = subprocess.run(

@@ -1,4 +1,4 @@
-"""Replacing an exposed secret ends its power (docs/operate/exposed-secrets.md)."""
+"""Replacing an exposed secret ends its power (docs/operate/emergencies.md)."""
 
 import contextlib
 import json
@@ -19,7 +19,7 @@ from support import OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, reserve_ports, 
 from test_access_commands import FAILED, IAM, USAGE, Person, column, find
 from test_recovery_key import Site, replace_authority
 
-PAGE = (ROOT / "docs/operate/exposed-secrets.md").read_text()
+PAGE = (ROOT / "docs/operate/emergencies.md").read_text().split("\n## Exposed secrets\n")[1]
 REVOKE, REPLACE, NEW_RECOVERY_KEY, BUNDLE, ADD_BUNDLE, STATUS = re.findall(r"```sh\n(.*?)```", PAGE, re.DOTALL)
 OPERATOR = f"{IAM}:user/operator"
 # Several rounds of pulls, of questions about the bundle, and of messages to lost nodes.

@@ -1,4 +1,4 @@
-"""Linked Regions converge after one of them has returned to older state (docs/operate/histories.md)."""
+"""Linked Regions converge after one of them has returned to older state (docs/operate/restore.md)."""
 
 import subprocess
 

@@ -1,4 +1,4 @@
-"""A date that may have been cancelled destroys nothing by itself (docs/operate/histories.md)."""
+"""A date that may have been cancelled destroys nothing by itself (docs/operate/restore.md)."""
 
 import os
 

@@ -1,4 +1,4 @@
-"""Rehearsals (docs/operate/rehearsals.md), beside a Region that has a link, a custom key store and an issuer."""
+"""Rehearsals (docs/operate/backups.md), beside a Region that has a link, a custom key store and an issuer."""
 
 import concurrent.futures
 import contextlib
@@ -26,7 +26,7 @@ from support import ACCOUNT, OTHER_REGION, PORTS, REGION, ROOT, TIMEOUT_SECONDS,
 from web_identity_support import exchange, web_trust
 from xks_proxy import XksProxy, dev_options
 
-PAGE = ROOT / "docs/operate/rehearsals.md"
+PAGES = {"docs/operate/backups.md": "## Rehearse a restore", "docs/reference/backups.md": "### A rehearsal by hand"}
 PLAINTEXT = b"the quarterly report"
 REJECTED = 3
 # Longer than the 2 s between two messages of a restored node.
@@ -375,7 +375,8 @@ def test_the_real_region_does_not_use_keys_against_their_policies(site):
 
 
 def test_the_commands_of_the_page_run_twice_and_leave_nothing_after_a_wrong_key(site, rehearse, tmp_path):
-    blocks = re.findall(r"^```sh\n(.*?)^```", PAGE.read_text(), re.DOTALL | re.MULTILINE)
+    sections = [(ROOT / page).read_text().split(heading)[1] for page, heading in PAGES.items()]
+    blocks = [section.split("```sh\n")[1].split("```")[0] for section in sections]
     shutil.copy(site.directory / "report.pdf.kwd", tmp_path)
     env = {"PATH": f"{os.path.dirname(site.binary)}:{os.environ['PATH']}", **rehearse.env, **site.regions.env[REGION]}
     before = digests(site.job.store)

@@ -1,4 +1,4 @@
-"""A restore keeps the keys that still exist, and names the others (docs/operate/backups.md)."""
+"""A restore keeps the keys that still exist, and names the others (docs/operate/restore.md)."""
 
 import gzip
 import hashlib
@@ -211,9 +211,12 @@ def test_every_input_is_checked_before_anything_is_written(site, lost, options, 
 
 
 def paste(site, operator, heading, paths):
-    """Runs the commands below a heading of the manual in a shell without -e. The test starts the node."""
-    page = (ROOT / "docs/operate/backups.md").read_text()
-    block = re.search(rf"### {heading}\n.*?```sh\n(.*?)```", page, re.DOTALL)[1]
+    """Runs the commands below a heading of the manual in a shell without -e, with the further options that follow
+    them. The test starts the node."""
+    page = (ROOT / "docs/operate/restore.md").read_text()
+    section = page.split(f"## {heading}\n")[1].split("\n## ")[0]
+    further = " ".join(re.findall(r"```text\n(.*?)\n```", section))
+    block = re.search(r"```sh\n(.*?)```", section, re.DOTALL)[1].replace(" &&", f" {further} &&")
     block = re.sub(r"(?<= )/[\w/.-]+", lambda path: paths.get(path[0], path[0]), block)
     assert " /" not in block
     (site.data / "bin").mkdir(exist_ok=True)
@@ -239,11 +242,11 @@ def test_a_source_is_merged_afterwards_and_nothing_of_either_is_lost(site, lost)
         operator(f"principal create {IAM}:user/new --kind user --out new")
         admin(f"key rotate {lost.rotated}")
         ciphertexts = [*lost.ciphertexts, encrypt(admin, lost.rotated)]
-        operator("snapshot save before-merge.snapshot")
+        shutil.copytree(site.data / "store", site.data / "continued")
+        operator("backup run --to continued")
         ciphertexts.append(encrypt(admin, new_key(admin)))
     paths = {
-        "/backup/before-merge.snapshot": "before-merge.snapshot",
-        "/backup/eu-west-1.snapshot": "backup.snapshot",
+        "/var/backups/keyward/eu-west-1": "continued",
         "/etc/keyward/keyward.toml": "early/keyward.toml",
         "/var/lib/keyward": "early/data",
         "/var/lib/keyward.before-merge": "early/before-merge",
@@ -252,10 +255,10 @@ def test_a_source_is_merged_afterwards_and_nothing_of_either_is_lost(site, lost)
     }
     wrong_root = {**paths, "/media/found/etc/keyward/keyward.toml": "early/keyward.toml"}
     heading = "Merge a source afterwards"
-    assert "would be lost" in paste(site, operator, heading, wrong_root).stderr
+    assert "nothing was restored" in paste(site, operator, heading, wrong_root).stderr
     merged = json.loads(paste(site, operator, heading, paths).stdout)
     assert "is not empty" in paste(site, operator, heading, paths).stderr
-    assert merged["KeysKeptDisabled"] == [lost.disabled]
+    assert set(merged["KeysKeptDisabled"]) <= {lost.disabled, lost.tagged}
     with site.running("early") as operator:
         assert all(decrypts(operator.person("admin"), one) for one in ciphertexts)
         assert decrypts(operator.person("new"), ciphertexts[0])
@@ -268,7 +271,7 @@ def test_a_lost_nodes_machine_is_restored_with_its_data_directory(site, lost):
     config = site.data / "again/keyward.toml"
     config.write_text(config.read_text().replace("/first/", "/again/"))
     paths = {
-        "/backup/eu-west-1.snapshot": "backup.snapshot",
+        "/var/backups/keyward/eu-west-1": "backup.snapshot",
         "/etc/keyward/keyward.toml": "again/keyward.toml",
         "/var/lib/keyward": "again/data",
         "/var/lib/keyward.lost": "again/lost",

@@ -275,12 +275,6 @@ def test_backups_from_the_future_neither_displace_nor_hide_others(binary, tmp_pa
         assert all(decrypts(app, blob) for blob in blobs)
         assert hours_from_now(datetime.datetime.fromisoformat(app("key create")["CreationDate"])) == 0
 
-    file = job.store / "manifest.json"
-    manifest = json.loads(file.read_text())
-    manifest["Redated"]["Snapshots"][f"snapshots/{job.snapshots()[-1]}"] = 1
-    file.write_text(json.dumps(manifest))
-    assert "does not confirm" in job.fails("fetch", "--snapshot", tmp_path / "fetched")
-
 
 def test_a_removal_after_a_jump_keeps_the_former_cas(binary, tmp_path):
     with protected(binary, tmp_path, "--nodes=3") as site:

@@ -359,7 +359,7 @@ def test_the_old_binary_rejects_the_backup_of_a_finalized_region(upgraded, old, 
 
     before = files_in(node.directory)
     for command in ["verify", "restore"]:
-        assert f"schema {NEW_VERSION}" in old.fails("snapshot", command, backup, "--config", node.config)["Message"]
+        assert "schema 17" in old.fails("snapshot", command, backup, "--config", node.config)["Message"]
         assert files_in(node.directory) == before
 
     new.succeeds("snapshot", "restore", backup, "--config", node.config)

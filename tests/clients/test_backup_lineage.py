@@ -1,0 +1,119 @@
+"""The lineage, and no clock, decides what a restore takes from its sources."""
+
+import datetime
+import os
+import shutil
+
+from backup_support import shifted_clock
+from follow_support import decrypts, protected
+from support import REGION, wait_until
+from test_access_commands import IAM
+from test_backup_histories import encrypt_with_new_key, operator_of, plan
+from test_wrong_clocks import until_ahead
+
+
+def test_a_history_whose_clock_was_ahead_neither_becomes_the_base_nor_revokes_anybody(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site(f"snapshot save {tmp_path}/early")
+        site.regions.fault("skew", REGION, "--by=2d")
+        until_ahead(site, 48)
+        _, blob = encrypt_with_new_key(site)
+        site.job("run", LD_PRELOAD=shifted_clock(tmp_path, 48 * 60))
+    with site.restored(snapshot=tmp_path / "early") as (_, app):
+        operator_of(app)(f"principal create {IAM}:user/later --kind user --out {tmp_path}/later")
+        site.job("run", KEYWARD_ENDPOINTS=app.env["KEYWARD_ENDPOINTS"])
+    with site.restored("--refuse-losses") as (report, app):
+        assert decrypts(app.person("later"), blob)
+        assert report["PrincipalsDisabledLater"] == report["PrincipalsLost"] == []
+        assert "Only its time" not in str(report["Warnings"])
+
+
+def test_two_stores_are_restored_together_in_either_order(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site(f"snapshot save {tmp_path}/early")
+        _, first = encrypt_with_new_key(site)
+        site.job("run", "--to", "one")
+        site.restore(tmp_path / "early")
+        site.job("run", "--to", "behind")
+        site(f"principal create {IAM}:user/later --kind user --out {tmp_path}/later")
+        _, second = encrypt_with_new_key(site)
+        site.job("run", "--to", "ahead")
+    for stores in [["one", "behind", "ahead"], ["ahead", "behind", "one"]]:
+        with site.restored("--refuse-losses", " --from ".join(stores)) as (_, app):
+            assert all(decrypts(app.person("later"), blob) for blob in [first, second])
+
+
+def test_a_data_directory_alone_is_no_base(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        assert "cluster recover" in site.job.fails("restore", "--from", site.take_image(), status=2)
+
+
+def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        key, last = site.new_key(), os.path.basename(site.job("run")["Snapshot"])
+        site("recovery-key remove")
+        site.job("run")
+    assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
+    restored = plan(site, "backup", "restore", "--snapshot-name", last)
+    assert (restored["Keys"], restored["Verdict"]) == (1, "with-losses") and key not in restored["KeysLost"]
+
+
+def test_a_kept_snapshot_stays_intact_while_retention_deletes_those_after_it(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        with site.job.following():
+            site.new_key()
+            site.until_stored()
+        site("recovery-key remove")
+        for _ in range(2):
+            with site.job.following("--keep-snapshots=1"):
+                site.new_key()
+                site.until_stored()
+        assert [it["Status"] for it in site.job("verify")["Snapshots"]] == ["intact", "intact"]
+        assert len(list(site.job.store.glob("labels/*"))) == 2
+
+
+def test_staged_material_does_not_rotate_while_the_job_is_down(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        with site.job.following():
+            site.enable_rule()
+            key = site("key create --external")["KeyId"]
+            for options in ["", "--new"]:
+                (tmp_path / "material").write_bytes(os.urandom(32))
+                site(f"key import {key} {tmp_path}/material --encoding raw {options}")
+            site.until_stored()
+        first = site.material(key)
+        assert site.kms().rotate_key_on_demand(KeyId=key) and site.material(key) == first
+        with site.job.following():
+            wait_until(lambda: site.material(key) != first)
+
+
+def test_a_strict_search_passes_for_the_time_since_a_restore(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site.job("run")
+    with site.restored() as (_, app):
+        operator = operator_of(app)
+        assert "former member" in operator.run("audit query --strict", status=1).stderr
+
+        def passes():
+            since = datetime.datetime.now(datetime.UTC).isoformat()
+            return operator.run(f"audit query --strict --since {since}", status=None).returncode == 0
+
+        wait_until(passes)
+
+
+def test_an_invitation_right_after_a_restore_admits_its_machine(binary, tmp_path):
+    def join(machines, operator, name):
+        machines.nobody(f"cluster join {machines.machine(name)}", stdin=operator("cluster invite")["Token"])
+        for suffix in [".pem", ".key"]:
+            shutil.copy(tmp_path / f"{operator.name}{suffix}", tmp_path / f"{name}/operator{suffix}")
+
+    with protected(binary, tmp_path) as site:
+        site.job("run")
+    with site.restored() as (first, app):
+        join(app.regions, operator_of(app), "second")
+        with app.regions.running("second") as second:
+            wait_until(lambda: [node["Role"] for node in second("cluster status")["Nodes"]] == ["voter"] * 2)
+            second(f"cluster retire {first['NodeId']}")
+            site.job("run", KEYWARD_ENDPOINTS=second.env["KEYWARD_ENDPOINTS"])
+    with site.restored() as (_, app):
+        join(app.regions, operator_of(app), "third")
