@@ -215,7 +215,7 @@ const FOUND: &[Case] = &[
     histories(Bug::MergesInherited, "A DISABLED CALLER IS ADMITTED"),
     histories(Bug::UnmergedEndUnnoticed, "A LOSS IS NOT REPORTED"),
     histories(Bug::OnlyNewestEnd, "A KEY IS LOST"),
-    histories(Bug::EmptyStoreAccepted, "A KEY IS LOST"),
+    histories(Bug::EmptyStoreAccepted, "A KEY IS USED"),
     regions(Bug::DeletionNotReported, "REGIONS DIFFER"),
     regions(Bug::PageSkips, "REGIONS DIFFER"),
     regions(Bug::EarlyAcknowledgement, "A MATERIAL ENCRYPTS TOO EARLY"),

@@ -72,11 +72,12 @@ impl BackupStore {
         self.catalog().ends().filter_map(end).collect()
     }
 
-    /// Returns whether the store has the snapshot or the part with this header.
+    /// Returns whether the store has the snapshot or the part with this header, and a snapshot of its history.
     pub fn has(&self, header: &Header) -> bool {
         let mut all =
             self.snapshots.iter().map(|it| &it.0).chain(self.parts.iter().map(Part::header));
         all.any(|it| it.position() == header.position())
+            && self.snapshots.iter().any(|(snapshot, _)| snapshot.history == header.history)
     }
 
     /// Returns the rows of a snapshot after its parts up to a time, and an HSM with none of the Region's
@@ -97,7 +98,13 @@ impl BackupStore {
                 part.enclose(&mut file)?;
             }
         }
-        if parts.last().is_some_and(|last| last.header().position() != header.position()) {
+        // As in a restore, the changes end early if a later snapshot continues them.
+        let (catalog, reached) = (self.catalog(), header.standing());
+        let is_continued =
+            catalog.of_history(&reached.history).iter().any(|it| it.number() > reached.number());
+        if !is_continued
+            && parts.last().is_some_and(|last| last.header().position() != header.position())
+        {
             return Err("a part is missing, or is from another branch".into());
         }
         file.extend(&self.snapshots[snapshot].1);

@@ -136,8 +136,15 @@ impl Operator {
             72..=75 => {
                 self.until_stored().await?;
                 let volume = std::mem::take(&mut *self.store.lock());
+                let known = BTreeSet::from_iter(self.samples.values().map(|it| it.key));
                 let used = [self.use_new_material().await, self.use_new_material().await];
                 *self.store.lock() = volume;
+                if let Some(new) = self.samples.values().find(|it| !known.contains(&it.key)) {
+                    return Err(format!(
+                        "A KEY IS USED that only an emptied store has: {}",
+                        new.key
+                    ));
+                }
                 format!("the store is empty while {used:?}")
             }
             76..=78 => {
@@ -234,12 +241,16 @@ impl Operator {
     async fn start_image(&mut self, step: u32) -> Result<String, String> {
         let (image, is_recovery) = (self.rng.index(self.images.len()), self.rng.permille(600));
         self.until_stored().await?;
-        let ids = self.stop(step).await;
+        let (before, ids) = (self.state()?.place(), self.stop(step).await);
         let (node, log, state) = self.images[image].clone().into_stores();
         if is_recovery {
             recover((node, &log, &state), ids).map_err(|why| format!("A RETURN FAILS: {why}"))?;
         }
         self.start(node, log, state).await?;
+        // The image lacks nothing, so the jobs just go on.
+        if !is_recovery && self.state()?.place() == before {
+            self.runs_before = 0;
+        }
         if let Some(lacked) = self.first_loss().await {
             self.until_stored().await?;
             if self.state()?.unmerged_snapshots().is_empty() {
@@ -289,7 +300,7 @@ impl Operator {
         }
         self.until_stored().await?;
         if let Some(end) = self.state()?.unmerged_snapshots().first() {
-            return Err(format!("A FALSE ALARM after a restore: {end} counts as unmerged"));
+            return Err(format!("AN END STAYS UNMERGED after a restore: {end}"));
         }
         for sample in self.samples.values().filter(|_| step == STEPS) {
             self.regions.restore_key(0, sample.key, KeyState::Disabled).await;
@@ -313,7 +324,8 @@ impl Operator {
         let (snapshot, until_ms) = then.unwrap_or((ends.first().ok_or("it is empty")?.0, i64::MAX));
         let (_, rows) = store.open(snapshot, until_ms)?;
         let (base, mut sources, mut needed_archive) = (State::load(&rows)?, Vec::new(), false);
-        let count = if on(Bug::OnlyNewestEnd) { 1 } else { ends.len() };
+        let bug = if then.is_some() { Bug::MergesInherited } else { Bug::OnlyNewestEnd };
+        let count = if on(bug) { 1 } else { ends.len() };
         for (snapshot, _) in ends[..count].iter().filter(|(_, stored)| !base.includes(&stored.end))
         {
             needed_archive |= *snapshot < store.archived;
