@@ -55,7 +55,8 @@ def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(bi
         site.job("run")
     assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
     restored = plan(site, "backup", "restore", "--snapshot-name", last)
-    assert (restored["Keys"], restored["Verdict"]) == (1, "with-losses") and key not in restored["KeysLost"]
+    # Its domain key opens the later snapshot too.
+    assert (restored["Keys"], restored["HistoriesNotMerged"]) == (1, []) and key not in restored["KeysLost"]
 
 
 def test_a_kept_snapshot_stays_intact_while_retention_deletes_those_after_it(binary, tmp_path):

@@ -1,8 +1,10 @@
 """Key material waits for its backup (docs/operate/backups.md)."""
 
 import base64
+import contextlib
 import os
 import re
+import shutil
 
 import pytest
 from botocore.exceptions import ClientError
@@ -82,9 +84,15 @@ def test_a_key_that_missed_its_backup_is_disabled_until_the_retry_of_its_call(bi
         kms, store, seen = site.kms(), site.job.store, []
 
         def repair(response, **_):
-            if response[0].status_code != 200 and not store.exists():
+            if response[0].status_code != 200 and (tmp_path / "away").exists():
                 seen.append((response[1]["Error"]["Message"], enabled_keys(site.kms())))
-                (tmp_path / "away").rename(store)
+                wait_until(is_back)
+
+        def is_back():
+            """A run that has begun meanwhile leaves a bare directory, which a mount would hide."""
+            shutil.rmtree(store, ignore_errors=True)
+            with contextlib.suppress(OSError):
+                return (tmp_path / "away").rename(store)
 
         def fails_after_creating():
             """The store must fail just after a confirmation. Otherwise the Region creates no key at first."""

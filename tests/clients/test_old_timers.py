@@ -81,8 +81,9 @@ def test_retention_keeps_the_last_snapshot_before_a_restore(site, tmp_path):
     job = Job(site.regions, tmp_path)
     restored, later = (job("run")["Snapshot"] for _ in range(2))
     site.restore(restored)
-    for is_first in [True, False]:
-        assert (later in str(job("run", "--keep-snapshots", 1)["Warnings"])) == is_first
+    for _ in range(2):
+        # It has no change that the Region lacks.
+        assert later not in str(job("run", "--keep-snapshots", 1)["Warnings"])
         assert job.snapshots()[:-1] == [os.path.basename(later)]
     assert site("region history")["Cause"] == "restore"
 
