@@ -33,28 +33,79 @@ impl Policy {
         allows.find_map(|statement| {
             let (issuer, claims) = statement.providers().find_map(|(_, issuer)| {
                 let shared = SHARED_ISSUERS.iter().find(|(known, _)| *known == issuer)?;
-                let is_limited = |claim: &&str| {
-                    let key = format!("{issuer}:{claim}");
-                    statement.conditions.iter().any(|one| limits(one, &key))
+                let tests = |claims: &[&str], is_open: fn(&Pattern) -> bool| {
+                    let mut keys = claims.iter().map(|claim| format!("{issuer}:{claim}"));
+                    keys.any(|key| {
+                        statement.conditions.iter().any(|one| limits(one, &key, is_open))
+                    })
                 };
-                (!shared.1.iter().any(is_limited)).then_some(shared)
+                let of_owners = OWNER_CLAIMS.iter().find(|(known, _)| *known == issuer);
+                let is_limited = tests(shared.1, admits_strangers)
+                    || (tests(shared.1, has_only_wildcards)
+                        && of_owners.is_some_and(|(_, claims)| tests(claims, admits_strangers)));
+                (!is_limited).then_some(shared)
             })?;
             Some(format!(
                 "{} admits the tokens of every customer of {issuer}. Add a condition on \
                  {issuer}:{} that names yours, with StringEquals, StringEqualsIgnoreCase or \
-                 StringLike. No value may consist only of wildcards.",
+                 StringLike. Each value must have your name before any wildcard or variable.",
                 statement.label, claims[0]
             ))
         })
     }
 }
 
-/// Returns whether a condition lists values for a key, none of which has only wildcards.
-fn limits(condition: &Condition, key: &str) -> bool {
-    let is_open = |pattern: &Pattern| {
-        !pattern.rest.is_empty() && pattern.pieces().all(|one| matches!(one, Piece::AnyCharacter))
-    };
+/// What the claims of shared issuers begin with, before the name that each customer chooses.
+const LABELS: [&str; 4] = ["repo:", "project_path:", "organization:", "https://vercel.com/"];
+
+/// Further claims that tell customers apart. Beside one of them, a subject may be as wide as AWS allows.
+const OWNER_CLAIMS: [(&str, &[&str]); 4] = [
+    ("agent.buildkite.com", &["organization_slug", "organization_id"]),
+    ("app.terraform.io", &["terraform_organization_name", "terraform_organization_id"]),
+    ("gitlab.com", &["namespace_path", "namespace_id", "project_path", "project_id"]),
+    (
+        "token.actions.githubusercontent.com",
+        &["repository_owner", "repository_owner_id", "repository", "repository_id"],
+    ),
+];
+
+fn has_only_wildcards(pattern: &Pattern) -> bool {
+    !pattern.rest.is_empty() && pattern.pieces().all(|one| matches!(one, Piece::AnyCharacter))
+}
+
+/// Returns whether a condition lists values for a key, none of which is open.
+fn limits(condition: &Condition, key: &str, is_open: fn(&Pattern) -> bool) -> bool {
     !condition.is_negated
         && matches!(&condition.key, ConditionKey::Other(name) if name.eq_ignore_ascii_case(key))
         && matches!(&condition.test, Test::String(patterns) if !patterns.iter().any(is_open))
+}
+
+/// Returns whether a pattern matches a claim whatever the customer's name is. So it is if nothing but a
+/// label is fixed before its first wildcard. A variable has the value of the stranger's own token.
+fn admits_strangers(pattern: &Pattern) -> bool {
+    let mut fixed = Vec::new();
+    let mut is_exact = pattern.rest.is_empty();
+    for piece in &pattern.first {
+        match piece {
+            Piece::Literal(text) => fixed.extend(text.to_lowercase().chars().map(Some)),
+            Piece::AnyCharacter => fixed.push(None),
+            Piece::Variable { .. } => {
+                is_exact = false;
+                break;
+            }
+        }
+    }
+    if is_exact && !fixed.contains(&None) {
+        return false;
+    }
+    let names_nobody = |label: &str| {
+        let (start, name) = fixed.split_at(label.len().min(fixed.len()));
+        start.iter().zip(label.chars()).all(|(own, other)| own.is_none_or(|own| own == other))
+            && name.iter().flatten().all(|letter| !letter.is_alphanumeric())
+    };
+    // Other issuers have labels such as `account:`.
+    let text: String = fixed.iter().map_while(|letter| *letter).collect();
+    let label =
+        text.split_inclusive(':').next().filter(|it| it.ends_with(':') && !it.contains('/'));
+    LABELS.into_iter().chain(label).chain([""]).any(names_nobody)
 }

@@ -346,6 +346,13 @@ fn each_allow_for_a_shared_issuer_must_limit_its_claim() {
         r#""StringEquals":{"other.example:sub":"a"}"#,
         r#""StringLike":{"ISSUER:sub":"*"}"#,
         r#""StringLike":{"ISSUER:sub":["repo:shop/*","?**"]}"#,
+        r#""StringLike":{"ISSUER:sub":"??????????????????"}"#,
+        r#""StringEquals":{"ISSUER:sub":"${ISSUER:sub}"}"#,
+        r#""StringLike":{"ISSUER:sub":"repo:*"}"#,
+        r#""StringLike":{"ISSUER:sub":"r?po:?*:ref:refs/heads/main"}"#,
+        r#""StringLike":{"ISSUER:sub":"project_path:*/orders:*"}"#,
+        r#""StringLike":{"ISSUER:sub":"*:shop/orders:*"}"#,
+        r#""StringLike":{"ISSUER:sub":"repository_owner:*"}"#,
         r#""StringNotEquals":{"ISSUER:sub":"a"}"#,
         r#""Null":{"ISSUER:sub":"false"}"#,
     ] {
@@ -360,6 +367,8 @@ fn each_allow_for_a_shared_issuer_must_limit_its_claim() {
     for condition in [
         r#""ForAllValues:StringLike":{"ISSUER:SUB":"repo:shop/*"}"#,
         r#""StringLike":{"ISSUER:job_workflow_ref":"shop/*"}"#,
+        r#""StringLike":{"ISSUER:sub":"repo:*","ISSUER:repository_owner_id":"4711"}"#,
+        r#""StringLike":{"ISSUER:sub":"repo:shop/${aws:RequestedRegion}:*"}"#,
     ] {
         assert_eq!(reason(GITHUB, &[&allow(condition)]), None, "{condition}");
     }
