@@ -482,6 +482,7 @@ impl Generator {
                     let of = field.to_upper_camel_case();
                     Ok(values.iter().map(|value| format!("{of}::{value},")).collect::<String>())
                 };
+                let can_be_guarded = enum_values(&rpc, "approval").iter().any(|it| it != "Never");
                 let is_of_nodes =
                     matches!(&*enum_values(&rpc, "access")[0], "Node" | "LinkedRegion");
                 if flag("changes") == flag("read_only") && !is_of_nodes {
@@ -492,7 +493,7 @@ impl Generator {
                 }
                 writeln!(
                     rpcs,
-                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {}, approval: &[{}], rehearsal: {} reach: {} }},",
+                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {}, approval: &[{}], subject: {} rehearsal: {} reach: {} }},",
                     service.name(),
                     method.name(),
                     enum_values(&rpc, "access")[0],
@@ -500,12 +501,9 @@ impl Generator {
                     flag("without_lease"),
                     flag("backup"),
                     declared("approval", flag("changes"), "Never")?,
+                    declared("subject", can_be_guarded, "OneStep")?,
                     declared("rehearsal", flag("changes") || flag("backup"), "Served")?,
-                    declared(
-                        "reach",
-                        flag("changes") && service.name() == "KeyService",
-                        "AllLinks"
-                    )?,
+                    declared("reach", service.name() == "KeyService", "AllLinks")?,
                 )?;
                 writeln!(paths, "\"/{}/{}\" => {count},", service.full_name(), method.name())?;
                 count += 1;

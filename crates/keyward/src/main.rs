@@ -97,6 +97,7 @@ fn start(cli: Cli) -> ExitCode {
 async fn run(mut cli: Cli) -> Result<(), Failure> {
     keyward_node::end_with_parent()?;
     keyward_drill::mark_calls();
+    cli.connect.check_key_option()?;
     match (&cli.profile_name, &cli.command) {
         (None, _) => {}
         (Some(name), Command::Common(_) | Command::Ui(_) | Command::Profile(_)) => {

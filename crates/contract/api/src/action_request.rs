@@ -127,7 +127,7 @@ static PARAMETERS: [Parameter; 59] = [
     // The first can contain a session token. The second would be in the record of every request.
     unrecorded(text("CanonicalRequest ResourcePolicy", 1, 20_480, ANY)),
     text("NodeId", 1, 19, "[0-9]+"),
-    one_of("Outcome", &["success", "failure", "denied"]),
+    one_of("Outcome", &["success", "failure", "denied", "waiting"]),
     number("Threshold", 2, 16),
     number("MaxItems", 1, 1000),
     number("MaxSessionDuration", 3600, 43_200),

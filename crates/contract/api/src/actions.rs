@@ -11,7 +11,7 @@ use std::any::TypeId;
 use keyward_model::EntityKind;
 
 pub use calls::ACTIONS;
-pub use guards::{Approval, Callers, Guards, Payer, Retry};
+pub use guards::{Approval, Callers, Guards, Payer, Reach, Retry};
 pub use request::{Call, Request, Takes};
 
 /// The declaration of an action.

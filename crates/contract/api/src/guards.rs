@@ -44,3 +44,36 @@ pub enum Reach {
     AllLinks,
     WideLinks,
 }
+
+/// What an RPC changes.
+#[derive(Clone, Copy, PartialEq, Eq, Debug)]
+pub enum Subject {
+    NewKey,
+    KeyState,
+    KeyDeletion,
+    KeyDescription,
+    KeyPolicy,
+    KeyTags,
+    KeyRotation,
+    KeyMaterial,
+    KeyRegions,
+    KeyAlias,
+    KeyGrant,
+    KeyStore,
+    HeldKeys,
+    Principal,
+    Credential,
+    Authority,
+    Link,
+    QuotaLimits,
+    Budget,
+    Hsm,
+    Member,
+    Roots,
+    DomainKey,
+    RecoveryKey,
+    BackupRule,
+    BackupStore,
+    RegionVersion,
+    OneStep,
+}

@@ -75,7 +75,7 @@ mod generated {
     use serde::{Deserialize, Serialize};
     use zeroize::Zeroize as _;
 
-    use crate::guards::{Approval, Reach, Rehearsal};
+    use crate::guards::{Approval, Reach, Rehearsal, Subject};
     use crate::json::{self, FromJson, JsonObject, ToJson};
     use crate::member::{Member, Pattern, Secret, Value};
     use crate::messages::*;

@@ -5,7 +5,7 @@ use std::fmt;
 use keyward_model::{ErrorCode, KeyState, KeyUsage, KmsError, Reason};
 
 use crate::generated::{Operation, rpc_at};
-use crate::guards::{Approval, Reach, Rehearsal};
+use crate::guards::{Approval, Reach, Rehearsal, Subject};
 
 /// The declaration of an RPC in `proto/`.
 #[derive(Debug)]
@@ -24,6 +24,8 @@ pub struct Rpc {
     pub backup: bool,
     /// When the two-person rule guards the RPC.
     pub approval: &'static [Approval],
+    /// What it changes, if the two-person rule can guard it.
+    pub subject: Subject,
     /// Whether a rehearsal serves it.
     pub rehearsal: Rehearsal,
     /// The links that grant it, if it is an operation of the key service.

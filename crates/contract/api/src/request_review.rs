@@ -2,14 +2,28 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Each kind of request has its own member. Other requests have none.
+/// Every request has `Changes`, and some kinds have a further member.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RequestReview {
+    /// What the request changes, or depends on, apart from `Policies`.
+    pub changes: Vec<Change>,
     /// For a change in IAM, and for the policy of a new key.
     pub policies: Vec<PolicyReview>,
     /// For the deletion of a key, or of its material.
     pub deletion: Option<DeletionReview>,
+}
+
+/// A value before and after a request. If both are the same, the request only depends on it.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "PascalCase")]
+pub struct Change {
+    /// Its name, such as `key of alias/orders`.
+    pub what: String,
+    /// `None` if it does not exist yet.
+    pub before: Option<String>,
+    /// `None` if the request removes it.
+    pub after: Option<String>,
 }
 
 /// What a request does to one policy.
@@ -22,6 +36,10 @@ pub struct PolicyReview {
     pub present: Option<String>,
     /// `None` if the request removes one.
     pub new: Option<String>,
+    /// The actions that the change may allow in further requests.
+    pub gained_actions: Vec<String>,
+    /// The actions that it may allow in fewer.
+    pub lost_actions: Vec<String>,
     /// What `policy lint` says about the new policy.
     pub warnings: Vec<Warning>,
     /// Those who gain come first.

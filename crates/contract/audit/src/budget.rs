@@ -8,6 +8,7 @@ use std::time::Duration;
 use keyward_model::{AccountId, ErrorCode, PrincipalArn, Region, Timestamp};
 use parking_lot::Mutex;
 
+use crate::audience::Audience;
 use crate::json::{self, Value};
 use crate::record::{Record, UserIdentity};
 
@@ -208,7 +209,8 @@ impl Summary {
             ("count", Value::Int(self.count)),
             ("calls", Value::List(&calls)),
         ];
-        append(&Record::service_event(SUMMARY_EVENT, time, region, &details))
+        let audience = &payer.map(Audience::of).unwrap_or_default();
+        append(&Record { audience, ..Record::service_event(SUMMARY_EVENT, time, region, &details) })
     }
 }
 

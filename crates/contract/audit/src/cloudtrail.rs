@@ -11,10 +11,11 @@ mod parameters;
 mod tests;
 
 use keyward_api::{AwsService, aws_error};
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{AccountId, ErrorCode, KmsError};
 use ring::digest::{SHA256, digest};
-use serde_json::{Map, Value as Json, json};
+use serde_json::{Value as Json, json};
 
+use crate::audience::{Audience, Others, Reader};
 use crate::connection::account_in;
 use crate::record::rejects_caller;
 
@@ -104,7 +105,8 @@ fn derived_id(event: &Json, purpose: &str) -> Json {
         .into()
 }
 
-fn events(mut event: Json) -> Vec<Json> {
+/// Returns the first event of a record.
+fn converted(mut event: Json) -> Json {
     take(&mut event["additionalEventData"]["keyward"], "crc32");
     if let Some((seconds, rest)) = text(&event["eventTime"]).split_once('.') {
         event["eventTime"] = format!("{seconds}Z").into();
@@ -128,7 +130,10 @@ fn events(mut event: Json) -> Vec<Json> {
     if event["resources"] == json!([]) {
         take(&mut event, "resources");
     }
-    with_owners(event)
+    if let Some(account) = Audience::stored(&event).and_then(|it| it.account) {
+        event["recipientAccountId"] = account.to_string().into();
+    }
+    event
 }
 
 /// Earlier versions recorded KMS's names for the errors of IAM and STS.
@@ -226,50 +231,37 @@ fn resources(event: &mut Json) {
     }
 }
 
-/// Returns the event, and a copy for each other account that owns one of its resources. An owner
-/// learns nothing about callers that were rejected.
-fn with_owners(mut event: Json) -> Vec<Json> {
+/// Returns the first event, and a copy for each other account whose key or role the call has used.
+fn events(record: Json) -> Vec<Json> {
+    let mut event = converted(record);
+    let owners = match Audience::stored(&event).map(|it| it.others) {
+        Some(Others::Owners(owners)) => owners.into_iter().flatten().collect(),
+        Some(_) => Vec::new(),
+        None => owners_in_earlier_exports(&event),
+    };
+    if !owners.is_empty() {
+        event["sharedEventID"] = derived_id(&event, "shared");
+    }
+    let copies =
+        Vec::from_iter(owners.into_iter().map(|it| account::view(&event, it, Reader::Owner)));
+    [event].into_iter().chain(copies).collect()
+}
+
+/// A record without an audience must give the same events in every export.
+fn owners_in_earlier_exports(event: &Json) -> Vec<AccountId> {
     let is_rejected = event["errorCode"].as_str().is_some_and(|name| {
         let own = event["additionalEventData"]["keyward"]["errorCode"].as_str().unwrap_or(name);
         matches!(name, "AccessDenied" | "InvalidClientTokenId" | "ExpiredToken" | "Throttling")
             || name.starts_with("Validation")
             || ErrorCode::ALL.iter().any(|code| code.name() == own && rejects_caller(*code))
     });
+    if is_rejected || event["recipientAccountId"].is_null() {
+        return Vec::new();
+    }
     let resources = event["resources"].as_array().into_iter().flatten();
-    let mut owners: Vec<_> = resources.map(|resource| resource["accountId"].clone()).collect();
-    owners.retain(|owner| owner.is_string() && *owner != event["recipientAccountId"]);
+    let others =
+        resources.map(|it| &it["accountId"]).filter(|it| **it != event["recipientAccountId"]);
+    let mut owners: Vec<_> = others.filter_map(|it| it.as_str()?.parse().ok()).collect();
     owners.dedup();
-    if is_rejected || owners.is_empty() || event["recipientAccountId"].is_null() {
-        return vec![event];
-    }
-    event["sharedEventID"] = derived_id(&event, "shared");
-    let copies: Vec<_> = owners.into_iter().map(|owner| for_owner(&event, owner)).collect();
-    [event].into_iter().chain(copies).collect()
-}
-
-/// The owner sees neither the caller's name and credentials, nor the names of its policies.
-fn for_owner(event: &Json, owner: Json) -> Json {
-    let mut copy = event.clone();
-    copy["eventID"] = derived_id(event, &text(&owner));
-    copy["recipientAccountId"] = owner;
-    if event["userIdentity"]["type"] != "AWSService" {
-        copy["userIdentity"] =
-            only(&event["userIdentity"], &["principalId", "accountId", "invokedBy"]);
-        copy["userIdentity"]["type"] = "AWSAccount".into();
-    }
-    copy["additionalEventData"] = shared_data(&event["additionalEventData"]);
-    copy
-}
-
-/// Returns the part of `additionalEventData` that each side of a call may see.
-fn shared_data(data: &Json) -> Json {
-    let mut shared = only(data, &["keyMaterialId", "grantId"]);
-    shared["keyward"] =
-        only(&data["keyward"], &["nodeId", "sequence", "milliseconds", "outcomeUnknown"]);
-    shared
-}
-
-fn only(object: &Json, names: &[&str]) -> Json {
-    let present = names.iter().filter_map(|name| Some((name.to_string(), object.get(name)?)));
-    present.map(|(name, value)| (name, value.clone())).collect::<Map<_, _>>().into()
+    owners
 }

@@ -34,6 +34,7 @@
 //!   [`keyward_env::Env::blocking`].
 //! * After a failed write or sync, a segment is never written or synced again.
 
+mod audience;
 mod budget;
 mod chain;
 mod cloudtrail;
@@ -52,6 +53,7 @@ mod fuzz_tests;
 mod index;
 mod json;
 mod mapped;
+mod names;
 mod page;
 mod read;
 mod record;
@@ -68,6 +70,7 @@ mod trail;
 mod verify;
 mod writer;
 
+pub use audience::{Audience, Others, Reader};
 pub use budget::{REFILL_TIME as BUDGET_REFILL_TIME, SUMMARY_EVENT};
 pub use chain::{ChainHash, ChainHead};
 pub use cloudtrail::{cloudtrail_events, compatible_events};

@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use keyward_model::Timestamp;
+use keyward_model::{KmsError, RegionVersion, Timestamp};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
@@ -38,8 +38,10 @@ pub enum CallOutcome {
     Success,
     /// With any error.
     Failure,
-    /// With the error `AccessDenied`.
+    /// With the error `AccessDenied`, unless the call waits.
     Denied,
+    /// With a request for approval that nobody has decided yet.
+    Waiting(#[serde(with = "keyward_model::schema::Requires::<18>")] ()),
 }
 
 impl CallOutcome {
@@ -50,6 +52,7 @@ impl CallOutcome {
             Self::Success => "success",
             Self::Failure => "failure",
             Self::Denied => "denied",
+            Self::Waiting(()) => "waiting",
         }
     }
 }
@@ -58,10 +61,12 @@ impl std::str::FromStr for CallOutcome {
     type Err = String;
 
     fn from_str(name: &str) -> Result<Self, String> {
-        let found = [Self::Success, Self::Failure, Self::Denied]
+        let found = [Self::Success, Self::Failure, Self::Denied, Self::Waiting(())]
             .into_iter()
             .find(|outcome| outcome.name() == name);
-        found.ok_or_else(|| format!("'{name:.32}' is no outcome: use success, failure or denied"))
+        found.ok_or_else(|| {
+            format!("'{name:.32}' is no outcome: use success, failure, denied or waiting")
+        })
     }
 }
 
@@ -97,6 +102,18 @@ pub struct Filter {
     /// Makes a page have the events that this account may read, instead of records. Nodes send it beside the filter too.
     #[serde(skip)]
     pub account: Option<keyward_model::AccountId>,
+}
+
+impl Filter {
+    /// Fails if a node of an earlier release could not read the filter.
+    pub fn require(&self, version: RegionVersion) -> Result<(), KmsError> {
+        match self.outcome {
+            Some(CallOutcome::Waiting(())) => {
+                version.require(RegionVersion::VOID_REQUESTS, "a search for calls that wait")
+            }
+            _ => Ok(()),
+        }
+    }
 }
 
 /// A record from the trail.
@@ -136,6 +153,8 @@ struct AdditionalData {
 #[serde(rename_all = "camelCase")]
 struct OwnData {
     error_code: Option<String>,
+    #[serde(default)]
+    waits_for_approval: bool,
 }
 
 #[derive(Deserialize)]
@@ -220,7 +239,8 @@ impl CompiledFilter {
         let matches = |wanted: &Option<String>, found: Option<&str>| {
             wanted.as_deref().is_none_or(|wanted| found == Some(wanted))
         };
-        let time = &*fields.event_time;
+        let (time, waits) =
+            (&*fields.event_time, fields.additional_event_data.keyward.waits_for_approval);
         let has_outcome = |error_code: Option<&str>| {
             let names = [error_code, fields.additional_event_data.keyward.error_code.as_deref()];
             let is_named = |wanted: &str| {
@@ -231,7 +251,8 @@ impl CompiledFilter {
                 && self.criteria.outcome.is_none_or(|outcome| match outcome {
                     CallOutcome::Success => error_code.is_none(),
                     CallOutcome::Failure => error_code.is_some(),
-                    CallOutcome::Denied => error_code == Some("AccessDenied"),
+                    CallOutcome::Denied => error_code == Some("AccessDenied") && !waits,
+                    CallOutcome::Waiting(()) => waits,
                 })
         };
         let has_name = name.as_deref().is_none_or(|name| fields.has_name(name));

@@ -1,10 +1,13 @@
 //! An audit record: a CloudTrail event on one line (CloudTrail user guide, "CloudTrail record
 //! contents"; AWS KMS developer guide, "Logging AWS KMS API calls with AWS CloudTrail").
 
+use std::collections::BTreeMap;
+
 use keyward_api::{AwsService, Operation, Plane, aws_error};
 use keyward_model::limits::RECORDED_MESSAGE_BYTES_MAX;
-use keyward_model::{AccountId, ErrorCode, KmsError, Region, Timestamp};
+use keyward_model::{AccountId, ErrorCode, KmsError, Reason, Region, Timestamp};
 
+use crate::audience::{Audience, OPERATORS};
 use crate::connection::{Actor, ClientDetails, account_in};
 use crate::elements::ResponseElements;
 use crate::json::{self, Pair, Value};
@@ -96,6 +99,10 @@ pub struct Record<'a> {
     pub key_arns: &'a [&'a str],
     /// The error that the call was rejected with.
     pub failure: Option<&'a KmsError>,
+    /// The accounts that read the record. By default, none.
+    pub audience: &'a Audience,
+    /// What a change has replaced, by its name.
+    pub replaced: Option<&'a BTreeMap<String, String>>,
 }
 
 impl<'a> Record<'a> {
@@ -126,6 +133,8 @@ impl<'a> Record<'a> {
             additional: &[],
             key_arns: &[],
             failure: None,
+            audience: &OPERATORS,
+            replaced: None,
         }
     }
 
@@ -151,6 +160,7 @@ impl<'a> Record<'a> {
         region: &'a Region,
         details: &'a [Pair<'a>],
     ) -> Self {
+        debug_assert!(crate::names::is_event(name), "add {name} to the names of events");
         // Any operation will do: the fields that depend on it are replaced.
         let call = Self::call(Operation::CreateKey, time, region, UserIdentity::Service);
         Self { name, read_only: false, event_type: EventType::ServiceEvent(details), ..call }
@@ -163,8 +173,17 @@ impl<'a> Record<'a> {
         if let UserIdentity::Principal(actor) = self.identity {
             out.extend_from_slice(&actor.serial);
         }
-        if self.failure.is_some_and(|failure| failure.outcome_unknown) {
-            json::members(out, &[("outcomeUnknown", Value::Bool(true))]);
+        self.audience.write(out);
+        if let Some(failure) = self.failure {
+            let flag = |is_set| if is_set { Value::Bool(true) } else { Value::Absent };
+            let waits = flag(failure.reason() == Reason::ApprovalPending);
+            json::members(
+                out,
+                &[("outcomeUnknown", flag(failure.outcome_unknown)), ("waitsForApproval", waits)],
+            );
+        }
+        if let Some(replaced) = self.replaced {
+            json::members(out, &[("replaced", Value::Map(replaced))]);
         }
         let error = self.error_name();
         if let Some(own) = self.failure.map(|failure| error_code(failure.code))
@@ -406,7 +425,7 @@ mod tests {
         };
         let expected = json!({
             "additionalEventData": {
-                "keyward": {"sequence": 42, "nodeId": 3, "certificateSerial": "0aff"},
+                "keyward": {"sequence": 42, "nodeId": 3, "certificateSerial": "0aff", "concerns": "Region"},
                 "keyMaterialId": "ab",
             },
             "eventVersion": "1.11",

@@ -201,7 +201,8 @@ impl AccountId {
     }
 
     /// Returns the id as ASCII text.
-    fn text(self) -> [u8; 12] {
+    #[must_use]
+    pub fn text(self) -> [u8; 12] {
         let mut digits = [b'0'; 12];
         let mut rest = self.0;
         for digit in digits.iter_mut().rev() {

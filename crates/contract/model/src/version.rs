@@ -44,6 +44,8 @@ impl RegionVersion {
     pub const APPROVED_SECRETS: Self = Self(17);
     /// Added the lineage, and what the Region knows of its backup stores.
     pub const STORE_RECORDS: Self = Self(18);
+    /// Added void requests, and left the reports of backups to their identities.
+    pub const VOID_REQUESTS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

@@ -1,6 +1,7 @@
 //! Matching actions. Actions are case-insensitive.
 
-use crate::matcher::{Match, Matcher};
+use crate::Budget;
+use crate::matcher::{EmptyContext, Match, Matcher, Mode};
 use crate::pattern::Pattern;
 use crate::text::hash;
 
@@ -14,6 +15,17 @@ pub(crate) struct Action<'r> {
 impl<'r> Action<'r> {
     pub(crate) fn new(name: &'r str) -> Self {
         Self { name, hash: hash(name.bytes().map(|byte| byte.to_ascii_lowercase().into())) }
+    }
+}
+
+impl crate::Policy {
+    /// Returns the places of the statements whose `Action` or `NotAction` covers an action.
+    #[must_use]
+    pub fn statements_about(&self, action: &str) -> Vec<usize> {
+        let (budget, action) = (Budget::unlimited(), Action::new(action));
+        let matcher = Matcher::new(&EmptyContext, Mode::Exact, &budget);
+        let places = 0..self.statements.len();
+        places.filter(|at| self.statements[*at].actions.matches(action, &matcher)).collect()
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reports: the totals of a period, grouped and priced.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
 use keyward_api::responses::{Figures, Report, Row};
@@ -44,6 +44,8 @@ pub struct Query {
     pub account: Option<AccountId>,
     /// Selects one key.
     pub key: Option<KeyId>,
+    /// Leaves out all other keys, and the calls on them.
+    pub reached_keys: Option<BTreeSet<KeyId>>,
     /// Selects the calls of one principal.
     pub principal: Option<PrincipalArn>,
     /// The name of the last row on the previous page. Empty for the first page.
@@ -123,7 +125,7 @@ impl ReportBuilder {
 
     /// Adds the calls of a series in an hour, if the query selects them.
     pub fn add_calls(&mut self, hour: Hour, series: &Series, counts: Counts) {
-        if !self.covers(hour) {
+        if !self.covers(hour) || series.key.is_some_and(|(id, _)| !self.reaches(id)) {
             return;
         }
         let charged = counts.succeeded + counts.denied + counts.failed;
@@ -169,10 +171,15 @@ impl ReportBuilder {
         });
     }
 
+    fn reaches(&self, key: KeyId) -> bool {
+        self.query.reached_keys.as_ref().is_none_or(|all| all.contains(&key))
+    }
+
     /// Adds a key, if the query selects it. Each hour that has begun counts in full.
     pub fn add_key(&mut self, lifetime: &KeyLifetime) {
         let (key, owner) = lifetime.key;
         if !self.sees(owner)
+            || !self.reaches(key)
             || self.query.principal.is_some()
             || self.query.key.is_some_and(|wanted| wanted != key)
         {

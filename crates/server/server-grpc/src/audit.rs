@@ -18,7 +18,7 @@ fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
         return Err(KmsError::validation("Limit is 0: it must be at least 1"));
     }
     let outcome = request.outcome.as_deref().map(str::parse).transpose();
-    Ok(Filter {
+    let filter = Filter {
         account: None,
         sequences: request.sequences.map(|range| range.start..range.end),
         since: request.since_ms.map(Timestamp),
@@ -31,7 +31,8 @@ fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
         limit: request.limit.map(|limit| limit as usize),
         order: if request.newest_first { Order::NewestFirst } else { Order::OldestFirst },
         token: TokenFilter { issuer: request.issuer, subject: request.subject },
-    })
+    };
+    filter.check().map(|()| filter)
 }
 
 #[tonic::async_trait]

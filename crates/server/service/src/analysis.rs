@@ -2,6 +2,7 @@
 
 mod account_trail;
 mod as_caller;
+mod changed_actions;
 pub(crate) mod explain;
 mod identity_search;
 mod indirect;

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyward_audit::{AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
+use keyward_audit::{Audience, AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
 use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Reason, Region, Timestamp};
 
@@ -184,10 +184,11 @@ impl Audit {
     /// Records something that Keyward did without a call. If the trail cannot take the record now,
     /// it waits in memory.
     pub(crate) fn event(&self, name: &str, now: Timestamp, key_arn: &str, details: &[Pair<'_>]) {
-        let Some(trail) = &self.trail else { return };
-        if let Err(error) =
-            trail.append_or_defer(&self.event_record(name, now, &[key_arn], details))
-        {
+        let (Some(trail), audience) = (&self.trail, &owner_of(key_arn)) else { return };
+        if let Err(error) = trail.append_or_defer(&Record {
+            audience,
+            ..self.event_record(name, now, &[key_arn], details)
+        }) {
             tracing::error!(%error, name, "failed to write an audit record of an event");
         }
     }
@@ -201,9 +202,20 @@ impl Audit {
         key_arn: &str,
         details: &[Pair<'_>],
     ) -> Result<(), KmsError> {
+        self.required_event_for(&owner_of(key_arn), env, (name, key_arn), details).await
+    }
+
+    /// Like [`Self::required_event`], for other readers than the key's account.
+    pub(crate) async fn required_event_for<E: Env>(
+        &self,
+        audience: &Audience,
+        env: &E,
+        (name, key_arn): (&str, &str),
+        details: &[Pair<'_>],
+    ) -> Result<(), KmsError> {
         let Some(trail) = &self.trail else { return Ok(()) };
         let arns = [key_arn];
-        let record = self.event_record(name, trail.now(), &arns, details);
+        let record = Record { audience, ..self.event_record(name, trail.now(), &arns, details) };
         let written = trail.append_and_wait(env, |trail| trail.append(&record)).await;
         written.map_err(|error| audit_failed(&error, false))
     }
@@ -231,6 +243,11 @@ impl Audit {
             [("destinationRegion", Value::Str(to.as_str())), ("accessKeyIds", Value::StrList(ids))];
         self.required_event(env, event, "", &details).await
     }
+}
+
+/// An event without a key concerns the Region.
+fn owner_of(key_arn: &str) -> Audience {
+    crate::resolve::account_in(key_arn).map(Audience::of).unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -2,6 +2,7 @@
 //! steps, in order. A [`Kind`] of call says what a step means for it.
 
 pub(crate) mod action_call;
+mod audiences;
 pub(crate) mod change_queue;
 pub(crate) mod failed_authentication;
 mod faults;
@@ -40,7 +41,7 @@ use crate::identities::approvals::GuardedCall;
 use crate::kms::Kms;
 use load::{Load, Payer};
 use metrics::CallName;
-use record::{Basis, PendingRecord, Progress, Put};
+use record::{Basis, PendingRecord, Progress, Put, Replaced};
 
 /// A call that checks its deadline itself knows more about its outcome. It gets this much longer.
 const DEADLINE_GRACE: Duration = Duration::from_millis(50);
@@ -125,6 +126,9 @@ pub(crate) trait Kind<E: Env>: Send + Sync {
         attempt: &Attempt<'_, E>,
         permit: &Self::Permit,
     ) -> Result<Option<GuardedCall>, KmsError>;
+
+    /// Returns what a permitted change would replace, for its record.
+    fn replaced(&self, attempt: &Attempt<'_, E>, permit: &Self::Permit) -> Replaced;
 
     fn execute(
         &self,
@@ -267,6 +271,9 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 );
                 attempt.is_holder_key =
                     within(attempt.invocation, pin!(authored(author, used.as_mut()))).await?;
+            }
+            if changes && attempt.receipt().is_none() {
+                progress.replaces(call.replaced(attempt, &permit));
             }
             // 11. Handler. Its change names its author.
             let handler = pin!(call.execute(attempt, permit));

@@ -188,6 +188,7 @@ impl<E: Env> Usage<E> {
             by,
             account: None,
             key: None,
+            reached_keys: None,
             principal: None,
             after: String::new(),
         })

@@ -28,6 +28,7 @@
 //! * `state.rs` joins the parts, in that order. The tests in `structure_tests.rs` enforce it.
 //! * `command.rs` lists everything that can change. `apply/` passes each command to its part, and has
 //!   those that span parts.
+//! * `effects/` says what a request would change, before and after.
 //! * `restore/` changes a backup into the state of a restored Region.
 //! * `region_summary.rs` reads a Region's facts without loading it, and `admissions.rs` tells the HSM
 //!   for whom it may seal keys.
@@ -47,6 +48,7 @@ mod certificates;
 mod cluster;
 pub mod codec;
 mod command;
+mod effects;
 #[cfg(test)]
 mod formats;
 mod frozen;
@@ -98,11 +100,13 @@ pub use cluster::rows::{
 };
 pub use command::Command;
 pub use command::envelope::Envelope;
+pub use effects::Effect;
 pub use frozen::Frozen;
 pub use identities::access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use identities::ancestor::{Ancestor, Credential};
 pub use identities::apply::ended_rows::{EndedRow, TOMBSTONE_KEPT_DAYS};
 pub use identities::approval::{Approval, ApprovalRule, ApproverProof};
+pub use identities::asked::Asked;
 pub use identities::break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
 };
@@ -141,7 +145,7 @@ pub use links::feed::FeedRun;
 pub use links::rows::{ChangeToken, Cursor, PeerRegion, RegionKey};
 pub use links::trust::{LinkTrust, TrustedKeys};
 pub use mem_store::{MemStore, StoreFaults};
-pub use outcome::{ApprovalStatus, ClaimResult, Outcome, Reply};
+pub use outcome::{ApprovalStatus, ClaimResult, Outcome, Reply, VoidCause};
 pub use page::Page;
 pub use records::audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use records::authors::{Author, AuthoredChange};

@@ -14,15 +14,43 @@ pub enum ApprovalStatus {
     Denied(PrincipalArn),
     /// This principal has approved a certificate, and confirmed that its holder made the key.
     ApprovedWithHolderKey(#[serde(with = "crate::codec::Requires::<5>")] PrincipalArn),
+    /// The request has lapsed, whether it was approved or not.
+    Void(#[serde(with = "crate::codec::Requires::<18>")] VoidCause),
+}
+
+/// Why a request has lapsed.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum VoidCause {
+    /// Something that its review shows has changed.
+    Outdated,
+    /// Its approver's word no longer counts.
+    ApproverRevoked,
+}
+
+impl VoidCause {
+    /// Returns the words that follow "void because".
+    #[must_use]
+    pub const fn text(self) -> &'static str {
+        match self {
+            Self::Outdated => "something that its review shows has changed",
+            Self::ApproverRevoked => "its approver was disabled, or has lost a certificate",
+        }
+    }
 }
 
 impl ApprovalStatus {
+    /// Returns whether the call waits or is approved.
+    #[must_use]
+    pub const fn is_live(&self) -> bool {
+        !matches!(self, Self::Denied(_) | Self::Void(_))
+    }
+
     /// Returns who has approved the call.
     #[must_use]
     pub fn approver(&self) -> Option<&PrincipalArn> {
         match self {
             Self::Approved(by) | Self::ApprovedWithHolderKey(by) => Some(by),
-            Self::Pending | Self::Denied(_) => None,
+            Self::Pending | Self::Denied(_) | Self::Void(_) => None,
         }
     }
 }

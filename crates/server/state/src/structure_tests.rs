@@ -9,7 +9,8 @@ use crate::state::PARTS;
 use crate::tables::{DECLARATIONS, Link, Restore};
 
 /// The modules above the parts, lowest first. All others are below the parts.
-const ABOVE: [&str; 6] = ["state", "region_summary", "admissions", "command", "apply", "restore"];
+const ABOVE: [&str; 7] =
+    ["state", "region_summary", "admissions", "effects", "command", "apply", "restore"];
 
 fn level(module: &str) -> usize {
     PARTS.iter().chain(&ABOVE).position(|known| *known == module).map_or(0, |at| at + 1)

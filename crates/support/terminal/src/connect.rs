@@ -90,6 +90,11 @@ fn client(config: &ClientConfig, files: [&Option<PathBuf>; 2]) -> Result<Client,
     })
 }
 
+fn is_kms_key(text: &str) -> bool {
+    let is_id = text.to_lowercase().parse::<keyward_model::KeyId>().is_ok();
+    is_id || text.starts_with("arn:") || text.starts_with("alias/")
+}
+
 impl ConnectArgs {
     /// Returns a client that calls as the principal of `--cert`, or with a session.
     pub fn client(&self) -> Result<Client, Failure> {
@@ -108,6 +113,17 @@ impl ConnectArgs {
     pub fn operator_config(&self) -> Result<ClientConfig, Failure> {
         let names = ("--operator-cert", "--operator-key");
         self.read(self.operator_cert.as_deref(), self.operator_key.as_deref(), names)
+    }
+
+    /// Fails for `--key KEY-ID`. A command that does not read that file would seem to filter by the key.
+    pub fn check_key_option(&self) -> Result<(), Failure> {
+        match self.key.as_ref().filter(|path| has_option("--key") && !path.exists()) {
+            Some(path) if is_kms_key(&path.to_string_lossy()) => {
+                Err(Failure::usage("--key is the file with your private key, and not a KMS key")
+                    .next("pass --key-id, or see the command's --help"))
+            }
+            _ => Ok(()),
+        }
     }
 
     /// Returns whether the command line has `--cert`, and not `--operator-cert`.

@@ -155,7 +155,7 @@ pub struct RecordFilter {
     /// Only calls that were rejected with this error, such as AccessDenied
     #[arg(long)]
     error: Option<String>,
-    /// Only calls with this outcome: success, failure (any error) or denied
+    /// Only calls with this outcome: success, failure (any error), denied, or waiting (for approval)
     #[arg(long)]
     outcome: Option<CallOutcome>,
     /// Print JSON in exactly CloudTrail's shape, as in exports
@@ -253,13 +253,8 @@ impl RecordFilter {
                 )
             })?;
         }
-        if self.principal.as_ref().is_some_and(|principal| !principal.starts_with("arn:")) {
-            errln!(
-                "warning: --principal needs a whole ARN, such as arn:aws:iam::111122223333:user/dev"
-            );
-        }
         let name = self.event.map(|event| event_name(&event).to_owned());
-        Ok(Filter {
+        let filter = Filter {
             principal: self.principal,
             key: self.key_id,
             name,
@@ -267,8 +262,13 @@ impl RecordFilter {
             outcome: self.outcome,
             token: TokenFilter { issuer: self.issuer, subject: self.subject },
             ..Filter::default()
-        })
+        };
+        filter.check().map(|()| filter).map_err(not_understood)
     }
+}
+
+fn not_understood(error: keyward_model::KmsError) -> Failure {
+    Failure::usage(error.message.to_string())
 }
 
 /// How records are printed.
@@ -352,9 +352,13 @@ pub async fn audit(
                 None => configured_directory(node, &location.node.config)?,
             };
             let printer = matching.printer(connect.output);
-            let mut following =
-                follow(Arc::new(RealFiles), &directory, matching.filter(connect).await?, None)
-                    .map_err(Failure::from_error)?;
+            let filter = matching.filter(connect).await?;
+            // No end of this search could show that the name is a service's.
+            if let Err(error) = filter.check_unmatched() {
+                errln!("warning: {}", error.message);
+            }
+            let mut following = follow(Arc::new(RealFiles), &directory, filter, None)
+                .map_err(Failure::from_error)?;
             errln!(
                 "note: these are the new records in {}. For earlier ones and other nodes, use \
                  `keyward audit query`",

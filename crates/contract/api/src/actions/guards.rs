@@ -9,10 +9,8 @@ pub struct Guards {
     pub callers: Callers,
     /// When the two-person rule guards it.
     pub approval: Approval,
-    /// Whether the policies of a linked Region's principal can allow it.
-    pub crosses_links: bool,
-    /// Whether its response tells of all keys of the account, whatever their policies say.
-    pub shows_all_keys: bool,
+    /// How far it reaches for the principal of a linked Region.
+    pub reach: Reach,
     /// Whether a rehearsal serves it.
     pub rehearsal: Rehearsal,
     /// Whose rate of calls it counts against.
@@ -58,6 +56,19 @@ pub enum Callers {
     AllOf(&'static [&'static str]),
 }
 
+/// How far an action reaches over a link. A narrow link always limits the accounts.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reach {
+    /// No policy of another Region's principal can allow it. That Region could write any.
+    Home,
+    /// It tells of a key at most what the caller's own call on that key would.
+    Account,
+    /// It names or lists keys, and then only those that the link names.
+    NamedKeys,
+    /// It tells of all keys of the account, so the link must name them all.
+    AllKeys,
+}
+
 /// When the two-person rule guards an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Approval {
@@ -93,16 +104,15 @@ pub enum Retry {
     NewSession,
 }
 
-pub(super) const fn read(callers: Callers) -> Guards {
-    Guards { retry: Retry::Harmless, ..change(callers, Approval::Never) }
+pub(super) const fn read(callers: Callers, reach: Reach) -> Guards {
+    Guards { retry: Retry::Harmless, ..change(callers, Approval::Never, reach) }
 }
 
-pub(super) const fn change(callers: Callers, approval: Approval) -> Guards {
+pub(super) const fn change(callers: Callers, approval: Approval, reach: Reach) -> Guards {
     Guards {
         callers,
         approval,
-        crosses_links: true,
-        shows_all_keys: false,
+        reach,
         rehearsal: Rehearsal::Served,
         payer: Payer::Caller,
         retry: Retry::SameResponse,
@@ -110,18 +120,16 @@ pub(super) const fn change(callers: Callers, approval: Approval) -> Guards {
 }
 
 pub(super) const fn session(callers: Callers, approval: Approval, payer: Payer) -> Guards {
-    Guards { payer, retry: Retry::SameCredentials, ..change(callers, approval) }
+    Guards { payer, retry: Retry::SameCredentials, ..change(callers, approval, Reach::Account) }
 }
 
-/// A malicious Region could give its own principals any policy.
-pub(super) const IAM_CHANGE: Guards =
-    Guards { crosses_links: false, ..change(Callers::Policies, Approval::InIdentityChanges) };
+pub(super) const IAM_READ: Guards = read(Callers::Policies, Reach::Account);
 
-/// Events and reviews have the encryption contexts, policies and descriptions of keys.
-pub(super) const AUDIT: Guards = Guards { shows_all_keys: true, ..read(Callers::Policies) };
+pub(super) const IAM_CHANGE: Guards =
+    change(Callers::Policies, Approval::InIdentityChanges, Reach::Home);
 
 pub(super) const TOKEN_EXCHANGE: Guards = Guards {
     rehearsal: Rehearsal::ContactsAnIssuer,
     retry: Retry::NewSession,
-    ..change(Callers::TokenHolders, Approval::Never)
+    ..change(Callers::TokenHolders, Approval::Never, Reach::Account)
 };

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::SessionCredentials;
 
 objects! {
-    /// Its status is `Pending`, `Approved` or `Denied`.
+    /// Its status is `Pending`, `Approved`, `Denied` or `Void`.
     OpenRequest {
         approval_id: String,
         requester: String,
@@ -18,6 +18,7 @@ objects! {
         expiration: Option<String>,
         can_review: bool,
         present_policy: Option<String>,
+        void_because: Option<String>,
     }
 
     TwoPersonRule { operations: Vec<String>, approvers: Vec<String>, valid_seconds: u32 }

@@ -1,107 +1,136 @@
 //! What one account may read of a record.
 
-use keyward_api::actions::Action;
 use keyward_model::AccountId;
 use serde_json::Value as Json;
 
-use super::{cloudtrail_events, shared_data};
+use super::{converted, derived_id, parse, take};
 use crate::Filter;
+use crate::audience::Reader::{Affected, Main, Owner};
+use crate::audience::{Audience, Others, Reader};
 use crate::connection::account_in;
 
-const OPERATOR: &str = "operator.keyward";
+const ALL: &[Reader] = &[Main, Owner, Affected];
+const BOTH_SIDES: &[Reader] = &[Main, Owner];
+/// The caller of a call that only affects an account is an operator, whom everybody may know.
+const KNOWS_CALLER: &[Reader] = &[Main, Affected];
+
+/// The members of an event, and who sees each. Nobody but operators sees any other. Among those are
+/// the statements that have decided, which can belong to another account's policies.
+const MEMBERS: &[(&str, &[Reader])] = &[
+    ("eventVersion", ALL),
+    ("eventTime", ALL),
+    ("eventSource", ALL),
+    ("eventName", ALL),
+    ("eventType", ALL),
+    ("eventCategory", ALL),
+    ("eventID", ALL),
+    ("sharedEventID", ALL),
+    ("requestID", ALL),
+    ("awsRegion", ALL),
+    ("readOnly", ALL),
+    ("managementEvent", ALL),
+    ("recipientAccountId", ALL),
+    ("errorCode", ALL),
+    ("errorMessage", BOTH_SIDES),
+    ("sourceIPAddress", BOTH_SIDES),
+    ("userAgent", BOTH_SIDES),
+    ("tlsDetails", BOTH_SIDES),
+    ("resources", BOTH_SIDES),
+    ("responseElements", BOTH_SIDES),
+    ("requestParameters", BOTH_SIDES),
+    ("requestParameters/arn", &[Affected]),
+    ("requestParameters/region", &[Affected]),
+    ("requestParameters/fingerprint", &[Affected]),
+    ("requestParameters/clusterId", &[Affected]),
+    ("serviceEventDetails", &[Main]),
+    ("userIdentity", &[Main]),
+    ("userIdentity/type", ALL),
+    ("userIdentity/principalId", ALL),
+    ("userIdentity/accountId", ALL),
+    ("userIdentity/invokedBy", ALL),
+    ("userIdentity/arn", KNOWS_CALLER),
+    ("additionalEventData/keyMaterialId", BOTH_SIDES),
+    ("additionalEventData/grantId", BOTH_SIDES),
+    ("additionalEventData/keyward/nodeId", ALL),
+    ("additionalEventData/keyward/sequence", ALL),
+    ("additionalEventData/keyward/milliseconds", ALL),
+    ("additionalEventData/keyward/outcomeUnknown", ALL),
+    ("additionalEventData/keyward/waitsForApproval", ALL),
+    ("additionalEventData/keyward/certificateSerial", &[Main]),
+    ("additionalEventData/keyward/replaced", &[Main]),
+];
+
+/// Returns the members of an event that are declared for a reader.
+pub(super) fn view(event: &Json, account: AccountId, reader: Reader) -> Json {
+    let mut shown = serde_json::json!({"requestParameters": null, "responseElements": null});
+    for (path, _) in MEMBERS.iter().filter(|(_, readers)| readers.contains(&reader)) {
+        if let Some(value) = path.split('/').try_fold(event, |at, name| at.get(name)) {
+            *path.split('/').fold(&mut shown, |at, name| &mut at[name]) = value.clone();
+        }
+    }
+    let account = Json::from(account.to_string());
+    if reader != Main {
+        shown["eventID"] = derived_id(event, account.as_str().unwrap_or_default());
+    }
+    if reader == Owner && shown["userIdentity"]["type"] != "AWSService" {
+        shown["userIdentity"]["type"] = "AWSAccount".into();
+    }
+    if reader != Main || !shown["recipientAccountId"].is_null() {
+        shown["recipientAccountId"] = account;
+    }
+    shown
+}
 
 /// Returns the account's event for a record that matches the filter. No criterion may match what
 /// the event hides, or a search would reveal it.
 pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Option<String> {
-    let account = &account.to_string();
-    if !line.contains(account) {
+    let id = &account.to_string();
+    if !line.contains(id) && !line.contains("\"affects\"") {
         return None;
     }
-    let (place, mut event) = cloudtrail_events(line)
-        .into_iter()
-        .enumerate()
-        .find(|(_, event)| owner(event) == Some(account))?;
-    let hides_caller = place > 0;
-    let is_about_other_account = has_failed_in_other_account(&event);
-    if !event["recipientAccountId"].is_null() {
-        event["recipientAccountId"] = account.as_str().into();
+    let record = parse(line)?;
+    let audience = Audience::of_record(&record);
+    let reader = audience.reader(account)?;
+    let mut event = converted(record);
+    if matches!(audience.others, Others::Owners(_)) {
+        event["sharedEventID"] = derived_id(&event, "shared");
     }
-    // That would also match the sessions which a stranger has begun here.
-    let names_stranger =
-        filter.principal.as_deref().is_some_and(|arn| account_in(arn) != Some(account));
-    if names_stranger || hides_caller && (filter.principal.is_some() || !filter.token.is_empty()) {
+    let mut event = view(&event, account, reader);
+    hide_other_keys(&mut event, id, reader, &audience);
+    let has_other_token = hide_other_token(&mut event, id);
+    // An ARN also matches the sessions that its principal has begun.
+    let knows = |arn: &str| {
+        event["userIdentity"]["arn"] == arn || (reader == Main && account_in(arn) == Some(id))
+    };
+    if !filter.principal.as_deref().is_none_or(knows)
+        || (!filter.token.is_empty() && (reader != Main || has_other_token))
+    {
         return None;
-    }
-    // The rest can name the statements of another account's policies.
-    let serial = event.pointer("/additionalEventData/keyward/certificateSerial").cloned();
-    event["additionalEventData"] = shared_data(&event["additionalEventData"]);
-    super::set_aside(&mut event, "certificateSerial", serial);
-    // A call that fails does not learn which keys another account has.
-    if (hides_caller || event["errorCode"].is_string())
-        && let Some(Json::Array(resources)) = event.get_mut("resources")
-    {
-        let foreign =
-            resources.extract_if(.., |resource| resource["accountId"] != *account).count();
-        // These describe both keys of a ReEncrypt.
-        if hides_caller && foreign > 0 {
-            super::take(&mut event, "errorMessage");
-            event["requestParameters"] = Json::Null;
-            event["additionalEventData"] = super::only(&event["additionalEventData"], &["keyward"]);
-        }
-    }
-    // The caller may be an operator, who knows other accounts. The event stays, or naming one would hide a call.
-    if is_about_other_account
-        || is_own_action(&event) && !names_only(&event["requestParameters"], account)
-    {
-        super::take(&mut event, "errorMessage");
-        event["requestParameters"] = Json::Null;
-        event["responseElements"] = Json::Null;
     }
     Some(event.to_string()).filter(|text| filter.key.as_ref().is_none_or(|key| text.contains(key)))
 }
 
-/// An operator's ARN has an account too, but its calls concern the Region, or the accounts that they name.
-fn owner(event: &Json) -> Option<&str> {
-    if let Some(of_request) = event["additionalEventData"]["requestAccountId"].as_str() {
-        return Some(of_request);
+/// A caller learns only of the keys that it was allowed to use, and an owner only of its own.
+fn hide_other_keys(event: &mut Json, account: &str, reader: Reader, audience: &Audience) {
+    let is_allowed = |owner: &Json| {
+        let owner = owner.as_str().and_then(|id| id.parse().ok());
+        reader == Main && owner.is_some_and(|it| audience.reader(it) == Some(Owner))
+    };
+    let Some(Json::Array(resources)) = event.get_mut("resources") else { return };
+    let is_hidden = |it: &mut Json| it["accountId"] != account && !is_allowed(&it["accountId"]);
+    // These describe both keys of a ReEncrypt.
+    if resources.extract_if(.., is_hidden).count() > 0 && reader == Owner {
+        take(event, "errorMessage");
+        take(&mut event["additionalEventData"], "keyMaterialId");
+        event["requestParameters"] = Json::Null;
     }
-    let (recipient, parameters) =
-        (event["recipientAccountId"].as_str(), &event["requestParameters"]);
-    // Only an operator's call in another account gets past authorization, and then fails.
-    if has_failed_in_other_account(event) && event["errorCode"] != "AccessDenied" {
-        return None;
-    }
-    if event["eventSource"] != OPERATOR || is_own_action(event) {
-        return recipient;
-    }
-    let named = parameters["arn"].as_str().or(event["responseElements"]["principalArn"].as_str());
-    account_in(named.filter(|_| event["errorCode"].is_null())?)
 }
 
-/// Returns whether a call has named another account than its caller's, and has failed or waits for approval.
-fn has_failed_in_other_account(event: &Json) -> bool {
-    let chosen = event["additionalEventData"]["keyward"]["account"].as_str();
-    chosen.is_some_and(|it| event["recipientAccountId"] != it)
-        && event["eventSource"] != super::STS
-        && event["errorCode"].is_string()
-}
-
-/// Returns whether the event is of a `keyward:` action, which has the source of the operators' calls.
-fn is_own_action(event: &Json) -> bool {
-    let action = event["eventName"].as_str().and_then(Action::named);
-    event["eventSource"] == OPERATOR && action.is_some_and(|it| it.service() == "keyward")
-}
-
-fn names_only(value: &Json, account: &str) -> bool {
-    match value {
-        Json::String(text) if text.starts_with("arn:") => {
-            account_in(text).is_none_or(|it| it == account)
-        }
-        Json::Array(all) => all.iter().all(|one| names_only(one, account)),
-        // A reason is free text, and meant for auditors.
-        Json::Object(all) => {
-            all.iter().all(|(name, one)| name == "reason" || names_only(one, account))
-        }
-        _ => true,
-    }
+/// A session keeps the token that began its chain, which may have been in another account. Returns
+/// whether that is so.
+fn hide_other_token(event: &mut Json, account: &str) -> bool {
+    let Some(session) = event.pointer_mut("/userIdentity/sessionContext") else { return false };
+    let provider = session["webIdFederationData"]["federatedProvider"].as_str();
+    provider.is_some_and(|arn| account_in(arn) != Some(account))
+        && take(session, "webIdFederationData").is_some()
 }

@@ -72,7 +72,7 @@ fn a_deferred_record_is_written_once_the_trail_recovers() {
         health(&trail, false).await;
         let record = Record {
             parameters: Some(&[("keyId", Value::Str("deferred"))]),
-            ..Record::service_event("Test", Timestamp(0), &region, &[])
+            ..Record::service_event("RotateKey", Timestamp(0), &region, &[])
         };
         assert!(trail.append(&record).is_err());
         trail.append_or_defer(&record).unwrap();

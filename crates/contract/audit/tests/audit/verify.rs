@@ -311,7 +311,7 @@ fn compressed_segments_are_queried_and_verified_in_pages() {
         for sequence in 1..=40 {
             // The clock jumps ahead once, in the middle of a segment.
             let time = Timestamp(if sequence == 3 { 99 } else { sequence });
-            drop(trail.append(&Record::service_event("Test", time, &region(), &[])).unwrap());
+            drop(trail.append(&Record::service_event("RotateKey", time, &region(), &[])).unwrap());
         }
         trail.flush();
         let is_plain = |path: &&PathBuf| path.extension().unwrap() == "jsonl";

@@ -16,7 +16,16 @@ fn key(number: u128) -> OwnedKey {
 
 fn april(by: Grouping) -> Query {
     let (region, hours) = ("eu-west-1".parse().unwrap(), Hour::of(APRIL).month());
-    Query { region, hours, by, account: None, key: None, principal: None, after: String::new() }
+    Query {
+        region,
+        hours,
+        by,
+        account: None,
+        key: None,
+        reached_keys: None,
+        principal: None,
+        after: String::new(),
+    }
 }
 
 /// Returns calls of account 2 on a key of account 1.

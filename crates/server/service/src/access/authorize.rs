@@ -5,7 +5,7 @@
 
 pub(crate) mod conditions;
 mod costly;
-mod links;
+pub(crate) mod links;
 pub(crate) mod principals;
 pub(crate) mod spellings;
 pub(crate) mod trust;

@@ -172,6 +172,8 @@ impl Caller {
 pub struct CallRequest {
     request: Request,
     pub(crate) decisions: Decisions,
+    /// Whether the policies have allowed the call on all its keys.
+    pub(crate) is_authorized: std::sync::atomic::AtomicBool,
     /// The key that the call has proposed to create, or whose alias it has proposed to delete. The
     /// request does not lead to it afterwards.
     pub(crate) unnamed_key: OnceLock<KeyId>,
@@ -231,6 +233,7 @@ impl Call {
                 chosen_material: ChosenMaterial::take(&mut request),
                 request,
                 decisions: Decisions::default(),
+                is_authorized: false.into(),
                 unnamed_key: OnceLock::new(),
                 key_store: OnceLock::new(),
                 retry_of: OnceLock::new(),

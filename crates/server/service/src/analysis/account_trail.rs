@@ -23,6 +23,8 @@ impl<E: Env> Analyses<E> {
         trails: &Trails<E>,
     ) -> Result<ActionResponse, KmsError> {
         let filter = ctx.event_filter()?;
+        filter.check()?;
+        filter.require(ctx.state.version())?;
         let period = (filter.since, filter.until);
         let token = filter.token.clone();
         let request = TrailRequest::Events(Box::new((ctx.account, filter, token)));

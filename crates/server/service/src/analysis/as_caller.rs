@@ -92,7 +92,7 @@ impl<'a> ActionContext<'a> {
     }
 
     /// Like [`KeyResolver::find`]. For an operator, a bare id can name a key of any account.
-    pub(super) fn find_key(&self, text: &str) -> Result<Option<&'a Key>, KmsError> {
+    pub(crate) fn find_key(&self, text: &str) -> Result<Option<&'a Key>, KmsError> {
         let id = text.parse::<KeyId>().ok().filter(|_| self.searched_account().is_none());
         let owner = id.and_then(|id| self.state.key(&id)).map(|key| key.account);
         let (region, account) = (self.requester.region, owner.unwrap_or(self.account));

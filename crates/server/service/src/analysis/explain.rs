@@ -9,7 +9,7 @@ use futures_util::stream::FuturesUnordered;
 use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::ExplainedCall;
-use keyward_audit::RecordedToken;
+use keyward_audit::{Audience, RecordedToken};
 use keyward_env::Env;
 use keyward_model::ground::Label;
 use keyward_model::stored_texts::{self, DeniedBy};
@@ -71,8 +71,37 @@ impl<E: Env> Analyses<E> {
         let mut message = format!(
             "this Region has no record of request {id} that you may read (each Region has its own records)"
         );
+        let reach = ctx.requester.key_reach();
+        let explain = |line: Option<String>| {
+            let record: Json = serde_json::from_str(&line?).ok()?;
+            let mut keys = record["resources"]
+                .as_array()?
+                .iter()
+                .map(|it| it["ARN"].as_str()?.rsplit_once(":key/")?.1.parse().ok());
+            let is_reached = !reach.is_limited()
+                || record["eventSource"] != "kms.amazonaws.com"
+                || (keys.len() > 0
+                    && keys.all(|key| key.is_some_and(|id| reach.includes(ctx.state, &id))));
+            match is_reached {
+                true => explanation(&record, viewer),
+                // Its own call has told the caller that much.
+                false if record["userIdentity"]["arn"] == ctx.requester.identity.arn() => {
+                    let own = explanation(&record, viewer)?;
+                    let findings = own.message.iter().cloned().collect();
+                    let remedy = remedy_of(record["errorCode"].as_str(), Reason::Plain).to_owned();
+                    Some(ExplainedCall {
+                        resources: Vec::new(),
+                        findings,
+                        remedy,
+                        simulation: None,
+                        ..own
+                    })
+                }
+                false => None,
+            }
+        };
         while let Some(found) = searches.next().await {
-            match found.map(|line| explanation(&serde_json::from_str(&line?).ok()?, viewer)) {
+            match found.map(explain) {
                 Ok(Some(explanation)) => return Ok(explanation.into()),
                 Ok(None) => {}
                 Err(node) => {
@@ -129,7 +158,7 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
     let resources = keys.chain([&record["requestParameters"]["roleArn"]]).filter_map(Json::as_str);
     let (mut resources, hidden): (Vec<&str>, _) = resources.partition(|arn| sees(account_in(arn)));
     let denial = &data["denial"];
-    let sees_caller = sees(caller.and_then(account_in));
+    let sees_caller = sees(Audience::of_record(record).account);
     let sees_resource = match denial["resourceAccount"].as_str() {
         Some(account) => sees(account.parse().ok()),
         None if let Some(account) = record["requestParameters"]["resourceAccount"].as_str() => {
@@ -179,8 +208,9 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
     if let Some(service) = record["userIdentity"]["invokedBy"].as_str() {
         findings.push(format!("The service {service} made this call for the principal."));
     }
-    let (token, text) =
-        (token.filter(|_| sees_caller), |member: &Json| member.as_str().map(str::to_owned));
+    let (token, text) = (token.filter(|it| sees(account_in(it.provider))), |member: &Json| {
+        member.as_str().map(str::to_owned)
+    });
     let outcome = outcome.map_or("Success", |code| {
         if code == "AccessDenied" { "AccessDeniedException" } else { code }
     });

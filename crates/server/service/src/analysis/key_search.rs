@@ -200,10 +200,15 @@ impl Page {
             Some(account) => vec![account],
             None => state.account_budgets().map(|(account, _)| account).collect(),
         };
-        let (mut total, mut left) = (0_u32, Vec::new());
+        let (mut total, mut left, reach) = (0_u32, Vec::new(), ctx.requester.key_reach());
         for account in accounts {
             clock.check()?;
-            for id in state.list_keys(account, None, usize::MAX).items {
+            for id in state
+                .list_keys(account, None, usize::MAX)
+                .items
+                .into_iter()
+                .filter(|id| reach.includes(state, id))
+            {
                 let Some(alias) = viewer.listed_alias(id) else { continue };
                 let place = (alias.is_empty(), alias, id);
                 total += 1;

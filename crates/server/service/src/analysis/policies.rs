@@ -19,6 +19,7 @@ use keyward_state::{Entity, Key, Principal, State};
 use super::Analyses;
 use crate::access::authenticate::Identity;
 use crate::access::authorize::Requester;
+use crate::access::authorize::links::KeyReach;
 use crate::identities::context::ActionContext;
 use crate::resolve;
 use crate::resolve::KeyResolver;
@@ -37,6 +38,7 @@ pub(crate) struct Analysis {
     pub(super) request: ActionRequest,
     pub(super) account: AccountId,
     pub(super) is_operator: bool,
+    pub(super) reach: KeyReach,
     pub(super) stranger: Option<Principal>,
     /// Returns the boot time.
     clock: Box<dyn Fn() -> Duration + Send>,
@@ -68,6 +70,7 @@ impl<E: Env> Analyses<E> {
             request: ctx.request.clone(),
             account: ctx.account,
             is_operator: ctx.requester.identity.is_operator(),
+            reach: ctx.requester.key_reach(),
             stranger: super::outsiders::stranger(ctx.state),
             page_end: ctx.deadline,
             deadline: ctx.deadline,

@@ -220,8 +220,11 @@ impl Analysis {
             before.change_to(&after)
         };
         ways.iter().filter_map(compare).reduce(Change::and).map(|change| match change {
-            // The IAM policies of its account decide too.
-            Change::Gains { .. } if is_hidden => Change::Gains { is_conditional: true },
+            // A stranger writes its own IAM policies, so only the key's conditions protect the key.
+            Change::Gains { .. } if is_hidden => {
+                let after = self.resource_side(&with_policy(*check, versions[1].policy), reach_of);
+                Change::Gains { is_conditional: after.0 != Reach::Always }
+            }
             _ => change,
         })
     }

@@ -6,15 +6,16 @@ use std::collections::BTreeSet;
 use keyward_api::ActionResponse;
 use keyward_api::Operation;
 use keyward_api::request_review::{
-    Affected, Assumers, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
+    Affected, Assumers, Change, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
 };
 use keyward_env::Env;
 use keyward_model::{EntityKind, KmsError};
 use keyward_policy::{PolicyKind, Reach};
-use keyward_state::{Approval, Document, Entity, PolicyChange};
+use keyward_state::{Asked, Document, Entity, PolicyChange};
 use serde_json::Value as Json;
 
 use super::Analyses;
+use super::changed_actions::changed_actions;
 use super::indirect::{Roles, token_name};
 use super::key_access::Target;
 use super::key_access::calls::KeyCalls;
@@ -36,8 +37,19 @@ impl<E: Env> Analyses<E> {
         keys: &Keys<E>,
     ) -> Result<ActionResponse, KmsError> {
         let request = ctx.approval()?.clone();
-        let key = || ctx.state.key(&request.parameter("keyArn")?.rsplit_once('/')?.1.parse().ok()?);
-        let mut review = RequestReview::default();
+        let key = || {
+            ctx.state.key(&request.asked().parameter("keyArn")?.rsplit_once('/')?.1.parse().ok()?)
+        };
+        let asked = request.asked();
+        let sees_present = ctx.requester.identity.is_operator() || !asked.is_across_accounts();
+        let effects =
+            ctx.state.effects(&asked).into_iter().filter(|it| sees_present || it.before.is_none());
+        let changes = effects.map(|it| Change {
+            what: it.what.into(),
+            before: it.before.map(Into::into),
+            after: it.after.map(Into::into),
+        });
+        let mut review = RequestReview { changes: changes.collect(), ..RequestReview::default() };
         if let Some(Operation::ScheduleKeyDeletion | Operation::DeleteImportedKeyMaterial) =
             Operation::named(&request.operation)
         {
@@ -58,7 +70,8 @@ impl<E: Env> Analyses<E> {
             deletion.users.not_covered.extend(silent.into_iter().map(gap));
             review.deletion = Some(deletion);
         } else {
-            let of_policy = move |analysis: &Analysis| Ok(analysis.review_policies(&request));
+            let of_policy =
+                move |analysis: &Analysis| Ok(analysis.review_policies(&request.asked()));
             review.policies = self.analyze_for(ctx, SEARCH_TIME, of_policy).await?;
         }
         Ok(review.into())
@@ -116,8 +129,8 @@ impl Analysis {
         })
     }
 
-    fn review_policies(&self, request: &Approval) -> Vec<PolicyReview> {
-        let changes = match (Operation::named(&request.operation), request.parameter("policy")) {
+    fn review_policies(&self, request: &Asked<'_>) -> Vec<PolicyReview> {
+        let changes = match (Operation::named(request.operation), request.parameter("policy")) {
             (Some(Operation::CreateKey | Operation::ReplicateKey), text @ Some(_)) => {
                 vec![PolicyChange::adding(Place::Key, text)]
             }
@@ -128,7 +141,10 @@ impl Analysis {
             let (warnings, affected) = self.judge(request, change).unwrap_or_else(|error| {
                 (vec![warning("invalid", "policy", &error.message)], BTreeSet::new())
             });
+            let [gained_actions, lost_actions] = changed_actions(change);
             PolicyReview {
+                gained_actions,
+                lost_actions,
                 place: change.place,
                 present: change.present.map(str::to_owned),
                 new: change.new.map(str::to_owned),
@@ -164,10 +180,10 @@ impl Analysis {
     /// Fails if the call would fail too.
     fn judge(
         &self,
-        request: &Approval,
+        request: &Asked<'_>,
         change: &PolicyChange<'_>,
     ) -> Result<(Vec<Warning>, BTreeSet<Affected>), KmsError> {
-        let (home, account) = (self.state.region_id(), request.account());
+        let (home, account) = (self.state.region_id(), request.account);
         let linter = Linter { state: &self.state, resource: "policy", home, account };
         let parse = |kind| Document::parse(kind, "policy", change.new.unwrap_or_default());
         let holders =

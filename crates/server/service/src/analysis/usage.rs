@@ -38,10 +38,15 @@ impl<E: Env> Analyses<E> {
         });
         let sees_all = ctx.requester.identity.is_operator() && request.get(p::Account).is_none();
         let (hours, removed) = ctx.period(&this_month.hours)?;
+        let (reach, shared) =
+            (ctx.requester.key_reach(), ctx.state.multi_region_keys().map(|row| row.key));
         let query = Query {
             hours: hours.clone(),
             account: (!sees_all).then_some(ctx.account),
             key: request.get(p::KeyId).map(|text| ctx.reported_key(text)).transpose()?,
+            reached_keys: reach
+                .is_limited()
+                .then(|| shared.filter(|id| reach.includes(ctx.state, id)).collect()),
             principal: principal.transpose()?,
             after: resolve::marker('u', request.get(p::Marker))?.unwrap_or_default(),
             ..this_month

@@ -7,7 +7,7 @@ use keyward_model::KmsError;
 use keyward_state::{BackupCommand, Journal, JournalPosition, Lookup, RegionVersion, State};
 
 use super::Cluster;
-use super::last_backup::check_text;
+use super::last_backup::{check_text, require_job};
 use crate::access::call::OperatorCall;
 use crate::errors::{internal_error, invalid_state};
 
@@ -72,6 +72,7 @@ impl<E: Env> Cluster<E> {
         position: JournalPosition,
     ) -> Result<(), KmsError> {
         call.state.version().require(RegionVersion::JOURNAL, "confirming a backup")?;
+        require_job(&call)?;
         let confirmation = match self.look_up(&call, position).await? {
             Lookup::Passed(confirmation) => confirmation,
             // The store is far behind, and the next snapshot confirms more.

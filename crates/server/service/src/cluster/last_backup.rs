@@ -51,6 +51,22 @@ pub enum SinceBackup {
     BeganHistory,
 }
 
+/// A job's word releases key material, lets audit records go, and silences alerts. Under the two-person
+/// rule, an operator must not give that word alone, and only two can create a backup identity.
+pub(super) fn require_job(call: &OperatorCall) -> Result<(), KmsError> {
+    let (state, caller) = (&call.state, &call.caller.principal);
+    if state.version() < RegionVersion::VOID_REQUESTS
+        || state.approval_rule().is_none()
+        || state.principal(caller).is_some_and(|it| it.kinds.backup)
+    {
+        return Ok(());
+    }
+    Err(KmsError::access_denied(format!(
+        "User: {caller} cannot report a backup while the two-person rule is on: run the job with a backup \
+         identity (`keyward principal create --kind backup`)"
+    )))
+}
+
 impl<E: Env> Cluster<E> {
     /// Returns the last backup that a job has stored.
     #[must_use]
@@ -65,6 +81,7 @@ impl<E: Env> Cluster<E> {
         stored: StoredBackup,
     ) -> Result<Timestamp, KmsError> {
         call.state.version().require(RegionVersion::RECOVERY_KEYS, "recording a backup")?;
+        require_job(&call)?;
         let StoredBackup { taken, location, bytes, has_recovery_key, has_audit } = stored;
         check_text("Location", &location)?;
         if taken.0 <= 0 {

@@ -10,7 +10,7 @@ use keyward_api::actions::{Action, Approval as ActionNeeds, Handler};
 use keyward_api::guards::Approval as Needs;
 use keyward_api::responses::{Done, OpenRequest, OpenRequests, TwoPersonRule};
 use keyward_api::{Operation, RPCS, Rpc, Value as Member};
-use keyward_audit::Value;
+use keyward_audit::{Audience, Value};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::POLICY_BYTES_MAX;
@@ -52,21 +52,23 @@ pub(crate) struct GuardedCall {
     secrets: Option<[u8; 32]>,
 }
 
-/// The account whose auditors see the events of a request, and the key that these name.
+/// The accounts whose auditors see the events of a request, and the key that these name.
+#[derive(Clone)]
 pub(crate) struct Concern {
-    pub(crate) account: String,
+    pub(crate) audience: Audience,
     pub(crate) key: Option<String>,
 }
 
 impl Concern {
-    /// Returns `None` for an operator's request, which concerns the Region.
-    pub(crate) fn of(approval: &Approval) -> Option<Self> {
-        let account = approval.requester.arn.account();
+    pub(crate) fn of(approval: &Approval) -> Self {
+        let asked = approval.asked();
+        // An operator's other requests concern the Region.
+        let is_in_iam = Action::named(asked.operation).is_some_and(|it| it.service() == "iam")
+            && !RPCS.iter().any(|rpc| rpc.name == asked.operation);
+        let account = (!asked.is_of_operator || is_in_iam).then_some(asked.account);
         // The owner of another account's key must not learn the requester's name.
-        let key =
-            field(&approval.parameters, "keyArn").filter(|arn| account_in(arn) == Some(account));
-        (!approval.is_of_operator)
-            .then(|| Self { account: account.to_string(), key: key.map(str::to_owned) })
+        let key = asked.parameter("keyArn").filter(|_| !asked.is_across_accounts());
+        Self { audience: Audience { account, ..Audience::default() }, key: key.map(str::to_owned) }
     }
 }
 
@@ -153,6 +155,39 @@ fn names(state: &State, name: &str, declared: &[Needs]) -> bool {
         .is_some_and(|rule| group.chain([name]).any(|name| rule.operations.contains(name)))
 }
 
+/// Returns the parameters of an operation, as approvers see them.
+pub(crate) fn parameters_of(request: &Request, key: Option<&KeyArn>) -> Parameters {
+    let mut parameters: Parameters =
+        key.iter().map(|key| ("keyArn".to_owned(), key.as_str().to_owned())).collect();
+    request.visit(&mut |member, value| {
+        let text = match value {
+            Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => {
+                return;
+            }
+            Member::Bytes(bytes) => format!("SHA-256 {}", hex::encode(sha256(bytes))),
+            Member::Text(_) if member.secret => "[secret]".to_owned(),
+            Member::Credential(credential) => {
+                format!("access key {}", credential.access_key_id)
+            }
+            Member::Text(text) => text.to_owned(),
+            Member::Number(number) => number.to_string(),
+            Member::Flag(true) => "true".to_owned(),
+            Member::Date(time) => date(time).unwrap_or_default(),
+            Member::Map(map) => format!("{map:?}"),
+            Member::Texts(texts) => format!("{texts:?}"),
+            Member::Tags(tags) => format!("{tags:?}"),
+            Member::Constraints(constraints) => {
+                // Earlier binaries compare this text, and have no such field.
+                let text = format!("{constraints:?}");
+                let short = text.strip_suffix(", source_arn: None }");
+                short.map_or_else(|| text.clone(), |short| format!("{short} }}"))
+            }
+        };
+        parameters.push((member.name.to_owned(), text));
+    });
+    parameters
+}
+
 /// Each function returns `None` if the rule does not guard the call.
 impl GuardedCall {
     pub(crate) fn of_operation(
@@ -166,34 +201,7 @@ impl GuardedCall {
         {
             return None;
         }
-        let mut parameters: Parameters =
-            key.iter().map(|key| ("keyArn".to_owned(), key.as_str().to_owned())).collect();
-        request.visit(&mut |member, value| {
-            let text = match value {
-                Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => {
-                    return;
-                }
-                Member::Bytes(bytes) => format!("SHA-256 {}", hex::encode(sha256(bytes))),
-                Member::Text(_) if member.secret => "[secret]".to_owned(),
-                Member::Credential(credential) => {
-                    format!("access key {}", credential.access_key_id)
-                }
-                Member::Text(text) => text.to_owned(),
-                Member::Number(number) => number.to_string(),
-                Member::Flag(true) => "true".to_owned(),
-                Member::Date(time) => date(time).unwrap_or_default(),
-                Member::Map(map) => format!("{map:?}"),
-                Member::Texts(texts) => format!("{texts:?}"),
-                Member::Tags(tags) => format!("{tags:?}"),
-                Member::Constraints(constraints) => {
-                    // Earlier binaries compare this text, and have no such field.
-                    let text = format!("{constraints:?}");
-                    let short = text.strip_suffix(", source_arn: None }");
-                    short.map_or_else(|| text.clone(), |short| format!("{short} }}"))
-                }
-            };
-            parameters.push((member.name.to_owned(), text));
-        });
+        let parameters = parameters_of(request, key);
         let digest = has_digests(state).then(|| request_digest::of_operation(request, key));
         let secrets = request_digest::of_secrets(request)
             .filter(|_| state.version() >= RegionVersion::APPROVED_SECRETS);
@@ -338,8 +346,17 @@ impl<E: Env> Identities<E> {
             used_by: invocation::call_id(),
             reason: String::new(),
         };
-        let (account, key) = Concern::of(&approval).map(|it| (it.account, it.key)).unzip();
-        let key = key.flatten().unwrap_or_default();
+        let Concern { audience, key } = Concern::of(&approval);
+        let (account, key) = (audience.account.map(|id| id.to_string()), key.unwrap_or_default());
+        let void = state.approvals().values().find_map(|one| match one.status {
+            ApprovalStatus::Void(cause)
+                if one.requester == approval.requester && one.digest == digest =>
+            {
+                Some(format!(". The earlier request {} is void because {}", one.id, cause.text()))
+            }
+            _ => None,
+        });
+        let void = void.unwrap_or_default();
         let (text, reason, id) = match self
             .host
             .change(deadline, Command::UseApproval(Box::new(approval)))
@@ -362,7 +379,7 @@ impl<E: Env> Identities<E> {
                     details.map(|(name, text)| (name, Value::Str(text))).collect();
                 self.host
                     .audit
-                    .required_event(self.host.env(), "UseApproval", &key, &details)
+                    .required_event_for(&audience, self.host.env(), ("UseApproval", &key), &details)
                     .await?;
                 return Ok(matches!(status, ApprovalStatus::ApprovedWithHolderKey(_)));
             }
@@ -374,7 +391,7 @@ impl<E: Env> Identities<E> {
             Reply::Approval(id, ApprovalStatus::Pending) => (
                 format!(
                     "it needs a second person: approval id {id} is pending. Repeat the call after \
-                     `keyward approval approve {id}`{same_key}"
+                     `keyward approval approve {id}`{same_key}{void}"
                 ),
                 Reason::ApprovalPending,
                 id,
@@ -474,7 +491,7 @@ impl<'a> ActionContext<'a> {
         let approval =
             self.state.approvals().get(id).filter(|approval| self.requester.now < approval.expires);
         Ok(approval.ok_or_else(|| {
-            KmsError::not_found(format!("approval {id} does not exist, was used, has expired, or has ended with its approver or with a policy that has changed: ask for a new one by repeating the call"))
+            KmsError::not_found(format!("approval {id} does not exist, was used, has expired, or has ended: ask for a new one by repeating the call"))
         })?)
     }
 
@@ -503,7 +520,9 @@ impl<'a> ActionContext<'a> {
 
     /// Returns whether the caller may decide about another principal's request.
     pub(crate) fn reviews(&self, approval: &Approval) -> bool {
-        approval.requester != self.requester.identity.reference() && self.may_decide(approval)
+        approval.requester != self.requester.identity.reference()
+            && !matches!(approval.status, ApprovalStatus::Void(_))
+            && self.may_decide(approval)
     }
 
     fn reviews_key_policy(&self, approval: &Approval) -> bool {
@@ -547,6 +566,7 @@ impl<'a> ActionContext<'a> {
                         ("Approved", Some(by))
                     }
                     ApprovalStatus::Denied(by) => ("Denied", Some(by)),
+                    ApprovalStatus::Void(_) => ("Void", None),
                 };
                 let mut parameters: BTreeMap<_, _> = one.parameters.iter().cloned().collect();
                 if one.source != one.requester.arn {
@@ -564,6 +584,10 @@ impl<'a> ActionContext<'a> {
                     expiration: date(one.expires),
                     can_review: self.reviews(one),
                     present_policy: self.present_policy(one),
+                    void_because: match one.status {
+                        ApprovalStatus::Void(cause) => Some(cause.text().to_owned()),
+                        _ => None,
+                    },
                 }
             })?;
         let rule = self.state.approval_rule().as_ref().map(|rule| {

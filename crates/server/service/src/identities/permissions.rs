@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use keyward_api::ActionRequest;
 use keyward_api::actions::parameters as p;
-use keyward_api::actions::{ACTIONS, Action, Callers, Handler, Read, Write};
+use keyward_api::actions::{ACTIONS, Action, Callers, Handler, Reach, Read, Write};
 use keyward_model::{EntityKind, KmsError};
 use keyward_state::{BUILT_IN_PREFIX, Entity, SessionKind};
 
@@ -79,6 +79,11 @@ impl ActionContext<'_> {
             (C::TrustedByRole, _) => Rule::Role,
             (C::Openers, _) => self.why_not_open_break_glass().map_or(Rule::Allowed, Rule::Denied),
             (C::Approvers, _) => Rule::Approver,
+            (C::Reviewers, _)
+                if self.account != self.requester.account() && !identity.is_operator() =>
+            {
+                Rule::Denied("only operators can choose the account")
+            }
             (C::Reviewers, _) => require(
                 self.approval().is_ok_and(|one| one.used_by.is_none() && self.reviews(one)),
                 "it may decide no open request of another principal with this id",
@@ -117,13 +122,25 @@ impl ActionContext<'_> {
             {
                 Rule::Allowed
             }
-            _ if !guards.crosses_links && !identity.is_local(self.state) => {
+            _ if guards.reach == Reach::Home && !identity.is_local(self.state) => {
                 Rule::Denied("it belongs to another Region: call IAM at that Region's endpoint")
             }
             (C::AnyOf(others), _) => Rule::AnyOf(others),
             (C::AllOf(others), _) => Rule::AllOf(others),
             (C::Policies, _) => Rule::Policies,
         }
+    }
+
+    /// Returns why a link does not grant the key that the request names, if so.
+    fn why_not_named_key(&self) -> Option<String> {
+        let text = self
+            .request
+            .get(p::KeyId)
+            .filter(|_| self.request.action.guards.reach == Reach::NamedKeys)?;
+        // An id can be that of a deleted key, which reports still have.
+        let id = text.rsplit_once(":key/").map_or(text, |(_, id)| id).parse().ok();
+        let id = id.or_else(|| Some(self.find_key(text).ok()??.id))?;
+        self.requester.key_reach().denial(self.state, Some(&id))
     }
 
     /// Decides whether the caller may call the action.
@@ -147,6 +164,9 @@ impl ActionContext<'_> {
             tags: target.map(|target| &target.tags),
             ..requester.identity_check(action.permission, resource)
         };
+        if let Some(why) = self.why_not_named_key() {
+            return deny(&why);
+        }
         match self.rule() {
             Rule::Allowed => Ok(()),
             Rule::Denied(reason) => deny(reason),

@@ -199,7 +199,8 @@ impl<E: Env> Identities<E> {
             }
         }
         let details = [("operatorArn", keyward_audit::Value::Str(queued.arn.as_str()))];
-        self.host.audit.required_event(self.host.env(), "RecoverOperator", "", &details).await?;
+        let (everybody, event) = (&keyward_audit::Audience::everybody(), ("RecoverOperator", ""));
+        self.host.audit.required_event_for(everybody, self.host.env(), event, &details).await?;
         tracing::warn!(operator = %queued.arn, "registered an operator whose certificate was issued on this host");
         Ok(())
     }

@@ -485,11 +485,14 @@ impl<E: Env> Keys<E> {
         // Another Region's service can have the same name.
         let sees_all =
             service.is_none() || principals::is_bound_by_name(ctx.state, requester.identity.entity);
+        let reach = requester.key_reach();
         let grants = ctx
             .state
             .retirable_grants(&arn, parse_marker(request.marker.as_deref())?)
             .filter(|grant| {
-                sees_all || grant.retiring_ids.iter().any(|id| id == requester.identity.id())
+                reach.includes(ctx.state, &grant.key)
+                    && (sees_all
+                        || grant.retiring_ids.iter().any(|id| id == requester.identity.id()))
             });
         let (grants, next_marker) = ctx.grant_page(grants, request.limit);
         Ok(ListRetirableGrantsResponse { grants, truncated: next_marker.is_some(), next_marker })

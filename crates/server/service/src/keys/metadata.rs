@@ -1,5 +1,7 @@
 //! Operations on keys, aliases and tags.
 
+use std::collections::BTreeSet;
+
 use keyward_api::{
     AliasListEntry, CancelKeyDeletionRequest, CancelKeyDeletionResponse, CreateAliasRequest,
     CreateAliasResponse, CreateKeyRequest, CreateKeyResponse, DeleteAliasRequest,
@@ -147,18 +149,18 @@ impl<E: Env> Keys<E> {
         let limit = resolve::limit(request.limit, PAGE_KEYS);
         let after = resolve::marker::<KeyId>('k', request.marker.as_deref())?;
         let account = ctx.requester.account();
-        let page = ctx.state.list_keys(account, after, limit);
-        let last = page.items.last().copied();
-        let next_marker = match (page.truncated, last) {
-            (true, Some(last)) => Some(resolve::marker_of('k', &last.to_string())),
-            _ => None,
-        };
+        let reach = ctx.requester.key_reach();
+        let mut keys = Vec::from_iter(reach.keys(ctx.state, account, after).take(limit + 1));
+        let has_more = keys.len() > limit;
+        keys.truncate(limit);
+        let next_marker =
+            keys.last().filter(|_| has_more).map(|last| resolve::marker_of('k', &last.to_string()));
         let entry = |id: KeyId| KeyListEntry {
             key_id: id.to_string(),
             key_arn: key_arn(ctx.region, account, id),
         };
         Ok(ListKeysResponse {
-            keys: page.items.into_iter().map(entry).collect(),
+            keys: keys.into_iter().map(entry).collect(),
             truncated: next_marker.is_some(),
             next_marker,
         })
@@ -286,7 +288,33 @@ impl<E: Env> Keys<E> {
             }
             None => None,
         };
-        let page = ctx.state.list_aliases(resolver.account, target, after.as_ref(), limit);
+        let (state, reach) = (ctx.state, ctx.requester.key_reach());
+        let of_key = |key| state.list_aliases(resolver.account, key, after.as_ref(), limit);
+        let page = match target {
+            _ if !reach.is_limited() => of_key(target),
+            Some(key) => match reach.denial(state, Some(&key)) {
+                Some(why) => {
+                    return Err(ctx.requester.denied(
+                        ctx.operation.action(),
+                        "*",
+                        &format!("because {why}"),
+                    ));
+                }
+                None => of_key(target),
+            },
+            None => {
+                let names = reach
+                    .keys(state, resolver.account, None)
+                    .flat_map(|key| state.alias_names(key));
+                let names = BTreeSet::from_iter(names.filter(|name| Some(*name) > after.as_ref()));
+                let aliases =
+                    names.iter().take(limit).filter_map(|name| state.alias(resolver.account, name));
+                keyward_state::Page {
+                    items: aliases.cloned().collect(),
+                    truncated: names.len() > limit,
+                }
+            }
+        };
         let next_marker = match (page.truncated, page.items.last()) {
             (true, Some(last)) => Some(resolve::marker_of('a', last.name.as_str())),
             _ => None,

@@ -6,14 +6,16 @@ use std::time::Duration;
 use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Handler, Retry, Write};
 use keyward_api::{ActionRequest, ActionResponse};
-use keyward_audit::{EventSource, Record, ResponseElements, Value};
+use keyward_audit::{Audience, EventSource, Record, ResponseElements, Value};
 use keyward_env::Env;
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
 use keyward_raft::BoxFuture;
+use keyward_state::Asked;
 
+use super::audiences::{self, is_denial};
 use super::load::Load;
 use super::metrics::CallName;
-use super::record::{Basis, Put};
+use super::record::{Basis, Put, Replaced, replaced_by};
 use super::{Attempt, Kind, Properties};
 use crate::access::call::{Caller, InvocationId};
 use crate::analysis::policies::Analysis;
@@ -34,7 +36,7 @@ struct ActionCall<'a> {
     /// The request id of the earlier attempt that has made the change.
     retry_of: OnceLock<String>,
     notes: ActionNotes,
-    /// Of the request for approval that the call decides or justifies.
+    /// Set once the call is authorized.
     concern: OnceLock<Concern>,
 }
 
@@ -120,15 +122,23 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
         let ctx = &self.context(attempt)?;
         attempt.kms.identities.authorize(ctx, &self.notes.decisions).await?;
-        let approval = self.request.get(p::ApprovalId).and_then(|id| ctx.state.approvals().get(id));
-        if let Some(concern) = approval.and_then(|it| Concern::of(it)) {
-            self.concern.get_or_init(|| concern);
-        }
+        self.concern.get_or_init(|| audiences::of_action(ctx));
         Ok(())
     }
 
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
         GuardedCall::of_action(&self.context(attempt)?)
+    }
+
+    fn replaced(&self, attempt: &Attempt<'_, E>, (): &()) -> Replaced {
+        let Ok(ctx) = self.context(attempt) else { return Replaced::new() };
+        let (operation, parameters) =
+            (self.request.action.name(), &self.request.public_parameters());
+        let is_of_operator = ctx.requester.identity.is_operator();
+        replaced_by(
+            ctx.state,
+            &Asked { operation, parameters, account: ctx.account, is_of_operator },
+        )
     }
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<ActionResponse, KmsError> {
@@ -230,6 +240,20 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         let elements = changed.and_then(|response| ResponseElements::of(&response.0));
         let concern = self.concern.get();
         let key = concern.and_then(|it| it.key.as_deref());
+        let audience = &match concern {
+            // A service has only passed the request on.
+            _ if signer.is_some() => kms.audience_of_rejected(Some(caller)),
+            // The role's account has not been asked yet.
+            Some(it) if action.handler == Handler::AssumeRole && result.is_err_and(is_denial) => {
+                Audience { account: it.audience.account, ..Audience::default() }
+            }
+            Some(it) => it.audience.clone(),
+            None => kms.audience_of_rejected(Some(caller)),
+        };
+        let of_request = audience
+            .account
+            .filter(|_| concern.is_some() && self.request.get(p::ApprovalId).is_some());
+        let of_request = of_request.map(|id| id.to_string());
         self.notes.decisions.with_audit_member(|reasons| {
             put(&Record {
                 source: match action.service() {
@@ -245,10 +269,11 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
                 additional: &[
                     ("service", service.into()),
                     ("retryOf", self.retry_of.get().map(String::as_str).into()),
-                    ("requestAccountId", concern.map(|it| &*it.account).into()),
+                    ("requestAccountId", of_request.as_deref().into()),
                     reasons,
                 ],
                 failure: result.err().or(error.as_ref()),
+                audience,
                 ..kms.new_record(action.name(), action.changes(), Some(caller), self.trace)
             })
         });

@@ -1,35 +1,38 @@
 //! The operations of KMS in the pipeline.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
-use keyward_audit::{Record, UserIdentity, Value};
+use keyward_audit::{Audience, Record, UserIdentity, Value};
 use keyward_env::sabotage::{Bug, on};
 use keyward_env::{Env, RealEnv};
-use keyward_model::{KeyArn, KmsError, key_arn};
+use keyward_model::{AccountId, KeyArn, KmsError, key_arn};
 use keyward_quota::Pool;
 use keyward_raft::BoxFuture;
-use keyward_state::{KeyUse, RegionVersion, State};
+use keyward_state::{Asked, KeyUse, RegionVersion, State};
 use keyward_usage::OwnedKey;
 
+use super::audiences::is_denial;
 use super::load::Load;
 use super::metrics::CallName;
 use super::parameters::{arns_of, elements_of, with_parameters};
-use super::record::{Basis, PendingRecord, Progress, Put, traced};
+use super::record::{Basis, PendingRecord, Progress, Put, Replaced, replaced_by, traced};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Requester;
 use crate::access::call::{Call, InvocationId};
 use crate::access::service_scope;
 use crate::audit::uuid;
 use crate::host::ADMIT_TIMEOUT;
-use crate::identities::approvals::GuardedCall;
+use crate::identities::approvals::{GuardedCall, parameters_of};
 use crate::identities::request_digest;
 use crate::keys::context::{CallContext, PermittedKey};
 use crate::keys::grants::{check_tokens, named_by_token};
 use crate::keys::store_quota;
 use crate::kms::Kms;
+use crate::resolve::account_in;
 
 /// The entry of the operations into the pipeline. It is always ready.
 pub struct Pipeline<E: Env> {
@@ -201,6 +204,7 @@ impl<E: Env> Kind<E> for Call {
         if ctx.key.as_ref().is_some_and(|key| key.tests_last_use) {
             Box::pin(keys.confirm_last_use(&ctx)).await?;
         }
+        self.request.is_authorized.store(true, Ordering::Relaxed);
         // The call's own change may have left the key in a state that rejects it.
         if !attempt.invocation.is_some_and(|invocation| invocation.is_done) {
             for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
@@ -223,6 +227,13 @@ impl<E: Env> Kind<E> for Call {
             ),
             _ => None,
         })
+    }
+
+    fn replaced(&self, attempt: &Attempt<'_, E>, permit: &PermittedKeys) -> Replaced {
+        let parameters = &parameters_of(&self.request, permit.key.as_ref().map(|key| &key.arn));
+        let (operation, account) =
+            (self.request.operation().name(), self.caller.principal.account());
+        replaced_by(attempt.state, &Asked { operation, parameters, account, is_of_operator: false })
     }
 
     async fn execute(
@@ -259,6 +270,7 @@ impl<E: Env> Kind<E> for Call {
 
     fn discard_attempt(&self) {
         self.request.decisions.clear();
+        self.request.is_authorized.store(false, Ordering::Relaxed);
     }
 
     fn basis(&self, result: Result<&Response, &KmsError>) -> Basis {
@@ -299,6 +311,18 @@ impl<E: Env> Kind<E> for Call {
         };
         let both = [first, second].map(Option::unwrap_or_default);
         let arns = &both[..usize::from(first.is_some()) + usize::from(second.is_some())];
+        let owners = [first, second].map(|arn| account_in(arn?));
+        let is_accepted =
+            self.request.is_authorized.load(Ordering::Relaxed) && !result.is_err_and(is_denial);
+        let audience = &match caller.principal.account() {
+            // A service has no account, so its call belongs to the key's.
+            AccountId::NONE => {
+                let own = Audience { account: owners[0], ..Audience::default() };
+                own.with_owners(owners.map(|owner| owner.filter(|_| is_accepted)))
+            }
+            own if is_accepted => Audience::of(own).with_owners(owners),
+            _ => kms.audience_of_rejected(Some(caller)),
+        };
         let created_grant = match result {
             Ok(Response::CreateGrant(r)) => Value::Str(&r.grant_id),
             _ => Value::Absent,
@@ -331,6 +355,7 @@ impl<E: Env> Kind<E> for Call {
                     ],
                     key_arns: arns,
                     failure: result.err(),
+                    audience,
                     ..traced(record, &self.trace)
                 };
                 if let Some(event_id) = put(&record) {

@@ -1,20 +1,21 @@
 //! The RPCs of operators and of invited machines in the pipeline. `proto/` declares their properties.
 
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keyward_api::{Access, RPCS, Rpc};
-use keyward_audit::{Pair, Record, Value};
+use keyward_audit::{Audience, Pair, Record, Value};
 use keyward_env::Env;
-use keyward_model::KmsError;
 use keyward_model::limits::CALL_TIMEOUT_MAX;
+use keyward_model::{AccountId, KmsError};
 use keyward_raft::BoxFuture;
-use keyward_state::{InvitationId, State};
+use keyward_state::{Asked, InvitationId, State};
 use parking_lot::Mutex;
 
+use super::audiences;
 use super::load::Load;
 use super::metrics::CallName;
-use super::record::{Basis, Put};
+use super::record::{Basis, Put, Replaced, replaced_by};
 use super::{Attempt, Kind, Properties};
 use crate::access::authenticate::Identity;
 use crate::access::call::{Caller, InvocationId, OperatorCall};
@@ -67,6 +68,23 @@ struct RpcCall<'a, 'h> {
     caller: Option<&'a Caller>,
     handler: &'a ErasedHandler<'h>,
     issued: &'a Mutex<Option<(&'static str, String)>>,
+    /// Set once the call is authorized.
+    audience: OnceLock<Audience>,
+}
+
+impl RpcCall<'_, '_> {
+    /// Passes to `work` an operator's call, as approvers see it.
+    fn as_asked<T>(&self, work: impl FnOnce(&Asked<'_>) -> T) -> T {
+        let OperatorRequest { rpc, parameters, fields, .. } = self.request;
+        let recorded = parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone()));
+        let parameters = &Vec::from_iter(fields.iter().cloned().chain(recorded));
+        work(&Asked {
+            operation: rpc.name,
+            parameters,
+            account: AccountId::NONE,
+            is_of_operator: true,
+        })
+    }
 }
 
 impl<E: Env> Kms<E> {
@@ -101,6 +119,7 @@ impl<E: Env> Kms<E> {
             caller: caller.principal(),
             handler: &erased,
             issued,
+            audience: OnceLock::new(),
         })
         .await?;
         response
@@ -226,7 +245,17 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
     }
 
     async fn authorize(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
-        check_access(self.request.rpc, attempt.identity.as_ref())
+        let rpc = self.request.rpc;
+        check_access(rpc, attempt.identity.as_ref())?;
+        self.audience.get_or_init(|| match attempt.identity {
+            Some(own)
+                if rpc.access == Access::AnyPrincipal && !own.is_operator() && !own.is_backup() =>
+            {
+                Audience::of(own.principal.arn.account())
+            }
+            _ => self.as_asked(|asked| audiences::of_rpc(attempt.state, rpc, asked)),
+        });
+        Ok(())
     }
 
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
@@ -242,6 +271,10 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
                 attempt.kms.host.now(),
             )
         }))
+    }
+
+    fn replaced(&self, attempt: &Attempt<'_, E>, (): &()) -> Replaced {
+        self.as_asked(|asked| replaced_by(attempt.state, asked))
     }
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<(), KmsError> {
@@ -264,6 +297,11 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
             response: response.as_ref().map(|pairs| pairs.as_slice()),
             parameters: (!pairs.is_empty()).then_some(&pairs),
             failure: result.err(),
+            audience: &self
+                .audience
+                .get()
+                .cloned()
+                .unwrap_or_else(|| kms.audience_of_rejected(self.caller)),
             ..kms.new_record(rpc.name, rpc.changes, self.caller, trace)
         });
     }

@@ -4,13 +4,15 @@
 //!
 //! Each account has budgets for its records: see [`Coverage`].
 
+use std::borrow::Cow;
+use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use keyward_audit::{AppendFuture, AuditError, EventSource, Pair, Record, Trail, UserIdentity};
 use keyward_env::Env;
 use keyward_model::KmsError;
-use keyward_state::Author;
+use keyward_state::{Asked, Author, State};
 
 use super::Kind;
 use crate::access::authenticate::{Identity, authenticate};
@@ -24,6 +26,29 @@ const PRINCIPAL_ID_BYTES: usize = 21;
 
 /// Appends a record. Returns `None` if that fails, and else the record's event id, if it has one yet.
 pub(crate) type Put<'a> = &'a mut dyn FnMut(&Record<'_>) -> Option<Option<[u8; 16]>>;
+
+/// The values that a change replaces, by their names.
+pub(crate) type Replaced = BTreeMap<String, String>;
+
+/// A longer value, such as a policy, is recorded as its hash. The record that set it has its text.
+const REPLACED_BYTES_MAX: usize = 256;
+
+/// Returns what a call would replace in the caller's own account.
+pub(super) fn replaced_by(state: &State, asked: &Asked<'_>) -> Replaced {
+    let effects = state.effects(asked).into_iter().filter(|it| it.before != it.after);
+    let values = effects.filter_map(|it| Some((it.what, it.before?)));
+    let policies = state.policy_changes(asked).into_iter().filter(|it| it.new.is_some());
+    let policies =
+        policies.filter_map(|it| Some((it.place.text().to_lowercase().into(), it.present?.into())));
+    let shown = |(what, value): (Cow<'_, str>, Cow<'_, str>)| match value.len() {
+        ..=REPLACED_BYTES_MAX => (what.into(), value.into()),
+        _ => (
+            what.into(),
+            format!("SHA-256 {}", hex::encode(crate::digest::sha256(value.as_bytes()))),
+        ),
+    };
+    values.chain(policies).filter(|_| !asked.is_across_accounts()).map(shown).collect()
+}
 
 /// What has allowed a call.
 pub(crate) enum Basis {
@@ -60,6 +85,7 @@ pub(crate) struct Progress {
     needs_no_budget: AtomicBool,
     /// The unique id of the caller's principal. A copy, so that it needs no allocation.
     principal_id: OnceLock<[u8; PRINCIPAL_ID_BYTES]>,
+    replaced: OnceLock<Replaced>,
     /// Ends after the record is written.
     authorship: OnceLock<Arc<Authorship>>,
 }
@@ -75,7 +101,15 @@ impl Progress {
     /// Adds the principal's id, unless the record is about somebody else than the caller.
     fn identified<'a>(&'a self, record: &Record<'a>) -> Record<'a> {
         let id = self.principal_id.get().and_then(|id| str::from_utf8(id).ok());
-        Record { principal_id: record.principal_id.or(id), ..*record }
+        let replaced = self.replaced.get().filter(|_| may_have_changed(record.failure));
+        Record { principal_id: record.principal_id.or(id), replaced, ..*record }
+    }
+
+    /// Notes what the call's change replaces.
+    pub(crate) fn replaces(&self, replaced: Replaced) {
+        if !replaced.is_empty() {
+            self.replaced.get_or_init(|| replaced);
+        }
     }
 
     /// Describes a permitted change for the trails of the other nodes.
@@ -280,7 +314,8 @@ impl<E: Env> Kms<E> {
         if self.host.audit.check_with_reserve().is_err() {
             return self.count_rejection(&request, error);
         }
-        let record = self.rejection_record(&request, &error);
+        let audience = &self.audience_of_rejected(request.caller);
+        let record = Record { audience, ..self.rejection_record(&request, &error) };
         let append = |trail: &Trail| trail.append_within_budget(&record);
         let written = trail.append_and_wait(self.host.env(), append).await;
         written.err().map_or(error, |failure| audit_failed(&failure, false))

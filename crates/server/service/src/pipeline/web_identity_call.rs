@@ -6,14 +6,14 @@ use std::time::Duration;
 
 use keyward_api::actions::parameters as p;
 use keyward_api::{ActionRequest, ActionResponse};
-use keyward_audit::{Actor, EventSource, Record, ResponseElements, UserIdentity, Value};
+use keyward_audit::{Actor, Audience, EventSource, Record, ResponseElements, UserIdentity, Value};
 use keyward_env::Env;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn};
 use keyward_raft::BoxFuture;
 
 use super::load::{Load, network_of};
 use super::metrics::CallName;
-use super::record::{Basis, Put};
+use super::record::{Basis, Put, Replaced};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Decisions;
 use crate::access::call::{InvocationId, token_subject};
@@ -163,6 +163,10 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
         Ok(None)
     }
 
+    fn replaced(&self, _: &Attempt<'_, E>, _: &TrustedToken) -> Replaced {
+        Replaced::new()
+    }
+
     async fn execute(
         &self,
         attempt: &Attempt<'_, E>,
@@ -203,6 +207,7 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
                 elements: elements.as_ref(),
                 additional: &[reasons],
                 failure: result.err(),
+                audience: &actor.map(|it| Audience::of(it.payer)).unwrap_or_default(),
                 ..kms.new_record(self.request.action.name(), true, None, self.trace)
             })
         });

@@ -73,6 +73,7 @@ impl<E: Env> Trails<E> {
         node: NodeId,
         filter: Filter,
     ) -> Result<RecordPage, KmsError> {
+        filter.require(call.state.version())?;
         let request = if filter.token.is_empty() {
             TrailRequest::Query(Box::new(filter))
         } else {

@@ -20,11 +20,13 @@ impl<E: Env> Usage<E> {
         now: Timestamp,
     ) {
         let error = result.err().map(|error| error.code);
-        // The caller has not proved that it is the principal.
-        if matches!(
-            error,
-            Some(ErrorCode::UnrecognizedClientException | ErrorCode::ExpiredTokenException)
-        ) {
+        // The caller has not proved that it is the principal. A call that waits counts once it is repeated.
+        if result.is_err_and(|error| error.reason() == keyward_model::Reason::ApprovalPending)
+            || matches!(
+                error,
+                Some(ErrorCode::UnrecognizedClientException | ErrorCode::ExpiredTokenException)
+            )
+        {
             return;
         }
         let (hour, operation) = (Hour::of(now), request.operation());

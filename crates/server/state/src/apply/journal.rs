@@ -60,6 +60,11 @@ impl Tx<'_> {
         }
     }
 
+    /// Returns whether more has changed since `before` than usage, sessions and the like.
+    pub(crate) fn has_urgent_change(&self, before: &Before) -> bool {
+        written(&self.batch.changes[before.rows..]).any(|row| row.2 == Urgency::AtOnce)
+    }
+
     /// Adds an entry, if a backup needs what has changed since `before`. `id` is random.
     pub(crate) fn record_change(
         &mut self,
@@ -72,9 +77,7 @@ impl Tx<'_> {
         let facts = self.state.region.clone();
         let Some(facts) = facts.filter(|it| it.version >= RegionVersion::JOURNAL) else { return };
         let number = self.state.journal().changes.total + 1;
-        let is_urgent =
-            written(&self.batch.changes[before.rows..]).any(|row| row.2 == Urgency::AtOnce);
-        if !is_urgent && self.state.journal().awaited != number {
+        if !self.has_urgent_change(before) && self.state.journal().awaited != number {
             return;
         }
         let mut journal = Journal::clone(self.state.journal());

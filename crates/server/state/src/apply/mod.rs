@@ -1,6 +1,7 @@
 //! Applies commands: a pure function of (state, command). Every change goes through [`Tx`], which
 //! changes the state in memory and records the row for the store, so that the two cannot differ.
 
+mod approvals;
 mod budgets;
 mod clock;
 mod history;
@@ -32,11 +33,14 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     let recorded_at = state.outcome_time(before, now);
     let mut tx = Tx { state, batch, now };
     tx.remove_expired_receipts();
-    let unchanged = tx.before_change();
+    let (unchanged, reviewed) = (tx.before_change(), tx.state_under_review());
     let outcome = match &envelope.call {
         Some(attempt) => tx.run_once(attempt, &envelope.command),
         None => tx.run_within_budgets(&envelope.command),
     };
+    if let Some(before) = reviewed.filter(|_| tx.has_urgent_change(&unchanged)) {
+        tx.void_outdated_approvals(&before);
+    }
     let author = tx.note_author(envelope, &outcome);
     tx.record_change(&unchanged, (envelope.id, envelope.writer), author);
     tx.record_outcome(envelope.id, &outcome, recorded_at);

@@ -39,7 +39,7 @@ impl Tx<'_> {
         let was_trusted = known.is_some_and(|it| it.home_id == row.home_id && it.is_trusted());
         if was_trusted && !row.is_trusted() && self.state.version() >= RegionVersion::GUARDS {
             // Any of them may have been given with a certificate of this authority.
-            self.remove_approvals(|one| one.status.approver().is_some());
+            self.revoke_approvals(|_| true);
             self.remove_invitations(|_| true);
         }
         row.feed_index = self.state.feed_head() + 1;

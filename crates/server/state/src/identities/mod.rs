@@ -5,6 +5,7 @@ pub(crate) mod access_key;
 pub(crate) mod ancestor;
 pub(crate) mod apply;
 pub(crate) mod approval;
+pub(crate) mod asked;
 mod aws_policies;
 pub(crate) mod break_glass;
 pub(crate) mod built_in;

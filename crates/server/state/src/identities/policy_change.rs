@@ -2,9 +2,9 @@
 
 use keyward_api::actions::{Action, Handler, Write};
 use keyward_api::request_review::Place;
-use keyward_model::{AccountId, EntityKind};
+use keyward_model::EntityKind;
 
-use super::approval::Approval;
+use super::asked::Asked;
 use super::built_in::BUILT_IN_PREFIX;
 use super::document::Document;
 use super::entity::Entity;
@@ -22,21 +22,6 @@ pub struct PolicyChange<'a> {
     pub new: Option<&'a str>,
 }
 
-impl Approval {
-    /// Returns a parameter, as approvers see it.
-    #[must_use]
-    pub fn parameter(&self, name: &str) -> Option<&str> {
-        self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
-    }
-
-    /// Returns the account that the request concerns. Only an operator can choose it.
-    #[must_use]
-    pub fn account(&self) -> AccountId {
-        let chosen = self.parameter("account").filter(|_| self.is_of_operator);
-        chosen.and_then(|id| id.parse().ok()).unwrap_or(self.requester.arn.account())
-    }
-}
-
 impl<'a> PolicyChange<'a> {
     /// Returns the change of a policy that belongs to no existing entity.
     #[must_use]
@@ -52,28 +37,39 @@ impl<'a> PolicyChange<'a> {
 }
 
 impl State {
+    /// Returns an entity of the request's account, or a built-in one.
+    fn entity_of_account(&self, asked: &Asked<'_>, arn: Option<&str>) -> Option<&Entity> {
+        let found = self.entity(&self.region_id(), arn?).map(|it| &**it);
+        found.filter(|it| it.account == asked.account || it.arn.starts_with(BUILT_IN_PREFIX))
+    }
+
+    /// Returns the entity of a kind that an action of IAM names.
+    pub(crate) fn named_entity(&self, asked: &Asked<'_>, kind: EntityKind) -> Option<&Entity> {
+        let named =
+            |name| Some(&**self.entity_named(kind, asked.account, asked.parameter(name)?)?);
+        match kind {
+            EntityKind::Policy => self.entity_of_account(asked, asked.parameter("policyArn")),
+            EntityKind::OidcProvider => {
+                self.entity_of_account(asked, asked.parameter("openIDConnectProviderArn"))
+            }
+            EntityKind::User | EntityKind::Service => named("userName"),
+            EntityKind::Group => named("groupName"),
+            EntityKind::Role => named("roleName"),
+        }
+    }
+
     /// Returns the policies that an action of IAM changes, or that begin or cease to apply to somebody.
     #[must_use]
-    pub fn policy_changes<'a>(&'a self, request: &'a Approval) -> Vec<PolicyChange<'a>> {
+    pub fn policy_changes<'a>(&'a self, request: &Asked<'a>) -> Vec<PolicyChange<'a>> {
         let Some(Handler::Write(kind, write)) =
-            Action::named(&request.operation).map(|it| it.handler)
+            Action::named(request.operation).map(|it| it.handler)
         else {
             return Vec::new();
         };
-        let (account, given) = (request.account(), |name| request.parameter(name));
-        let managed = |arn: Option<&str>| {
-            let found = self.entity(&self.region_id(), arn?).map(|it| &**it);
-            found.filter(|it| it.account == account || it.arn.starts_with(BUILT_IN_PREFIX))
-        };
-        let text_of = |arn: Option<&str>| Some(managed(arn)?.document()?.text());
-        let named = |kind, name| self.entity_named(kind, account, given(name)?).map(|it| &**it);
-        let target = match kind {
-            EntityKind::Policy => managed(given("policyArn")),
-            EntityKind::User => named(kind, "userName"),
-            EntityKind::Group => named(kind, "groupName"),
-            EntityKind::Role => named(kind, "roleName"),
-            EntityKind::Service | EntityKind::OidcProvider => None,
-        };
+        let given = |name| request.parameter(name);
+        let text_of =
+            |arn: Option<&str>| Some(self.entity_of_account(request, arn)?.document()?.text());
+        let target = self.named_entity(request, kind);
         let (document, boundary) = (given("policyDocument"), given("permissionsBoundary"));
         let inline = || target?.inline.get(given("policyName")?).map(Document::text);
         let version = || {
@@ -117,7 +113,7 @@ impl State {
                     .flat_map(|group| &group.attached)
                     .filter_map(|arn| text_of(Some(arn)));
                 let (target, joins) =
-                    (named(EntityKind::User, "userName"), write == Write::AddUser);
+                    (self.named_entity(request, EntityKind::User), write == Write::AddUser);
                 let change = |text| PolicyChange {
                     place: Place::Identity,
                     target,

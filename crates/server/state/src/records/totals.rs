@@ -136,6 +136,7 @@ mod tests {
             by: Grouping::Account,
             account: None,
             key: None,
+            reached_keys: None,
             principal: None,
             after: String::new(),
         };

@@ -36,7 +36,7 @@ two operators. While it is on, changing it needs an approval too.")]
     Off,
     /// Show the rule, and the requests with their parameters
     List,
-    /// Show one request. For a policy or a deletion, first what changes, the warnings, and whom it concerns
+    /// Show one request: first what it changes, the warnings, and whom it concerns
     Show {
         /// Approval id, from `keyward approval list`
         id: String,
@@ -152,7 +152,7 @@ async fn find(actions: &Actions, id: &str) -> Result<OpenRequest, Failure> {
     let approval = all.iter().find(|one| one.approval_id == id).ok_or_else(|| {
         Failure::new(format!("you can see no request {id}"))
             .with_exit(Exit::Rejected)
-            .next("see `keyward approval list`. A request ends when it is used, expires, or a policy that it shows changes. Only operators see those of operators and of other accounts")
+            .next("see `keyward approval list`. A request ends when it is used or expires, or when the rule changes. Only operators see those of operators and of other accounts")
     })?;
     Ok(approval.clone())
 }
@@ -192,7 +192,7 @@ fn print(actions: &Actions, approval: &OpenRequest) {
     let mut shown =
         members!(approval, approval_id, status, requester, holders, reason, operation).to_vec();
     shown.push(("Parameters".to_owned(), parameters.collect()));
-    shown.extend(members!(approval, decided_by, expiration));
+    shown.extend(members!(approval, decided_by, void_because, expiration));
     outln!("");
     actions.print_object(&shown);
 }

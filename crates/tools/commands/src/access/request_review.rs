@@ -1,13 +1,33 @@
-//! What an approver sees of a change in IAM, of a new key or of a deletion, before the request itself.
+//! What an approver sees of a change, before the request itself.
 
-use keyward_api::request_review::{DeletionReview, PolicyReview, RequestReview};
+use keyward_api::request_review::{Change, DeletionReview, PolicyReview, RequestReview};
 use keyward_terminal::output::{Format, outln, print_fields, print_list};
 use serde_json::json;
 
 use super::key_access::{cell, print_assumers, shown_name};
 use super::policy_review::{self, changed_lines};
 
+const NONE: &str = "(none)";
+
 pub(super) fn print(review: &RequestReview) {
+    if !review.changes.is_empty() {
+        outln!("Before and after:");
+        let row = |it: &Change| {
+            let after =
+                if it.before == it.after { Some("(the same)") } else { it.after.as_deref() };
+            vec![
+                json!(it.what),
+                json!(it.before.as_deref().unwrap_or(NONE)),
+                json!(after.unwrap_or(NONE)),
+            ]
+        };
+        print_list(
+            Format::Table,
+            "",
+            &["What", "Before", "After"],
+            &Vec::from_iter(review.changes.iter().map(row)),
+        );
+    }
     review.policies.iter().for_each(print_policy);
     review.deletion.iter().for_each(print_deletion);
 }
@@ -20,6 +40,11 @@ fn print_policy(review: &PolicyReview) {
         warnings: Some(review.warnings.clone()),
         ..Default::default()
     });
+    for (title, actions) in [("gain", &review.gained_actions), ("lose", &review.lost_actions)] {
+        if !actions.is_empty() {
+            outln!("\nActions that they may {title}: {}", actions.join(", "));
+        }
+    }
     outln!("\nWhom it concerns:");
     let rows =
         review.affected.iter().map(|it| vec![shown_name(&it.name).into(), it.effect.text().into()]);

@@ -2,12 +2,13 @@
 
 use clap::Args;
 use keyward_api::actions::{calls, parameters as p};
+use keyward_audit::Filter;
 use keyward_model::AccountId;
 use keyward_terminal::output::{Format, errln, print_line};
 use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 
 use super::account_events::AccountEvents;
-use super::{RecordFilter, TimeRange, event_name, print_row};
+use super::{RecordFilter, TimeRange, event_name, not_understood, print_row};
 use crate::access::Request;
 use crate::gaps::Strictness;
 
@@ -34,6 +35,10 @@ pub struct EventsArgs {
 pub async fn events(connect: &ConnectArgs, args: EventsArgs) -> Result<(), Failure> {
     let (matching, limit) = (args.matching, args.limit.map_or(usize::MAX, usize::from));
     let format = matching.printer(connect.output).format;
+    let name = matching.event.as_deref().map(|name| event_name(name).to_owned());
+    let (principal, error) = (matching.principal.clone(), matching.error.clone());
+    let filter = Filter { principal, name, error, ..Filter::default() };
+    filter.check().map_err(not_understood)?;
     let request = args
         .range
         .add_to(Request::new(calls::LookupEvents))?
@@ -54,6 +59,9 @@ pub async fn events(connect: &ConnectArgs, args: EventsArgs) -> Result<(), Failu
             Format::Json => print_line(&event),
         }
         printed += 1;
+    }
+    if printed == 0 {
+        filter.check_unmatched().map_err(not_understood)?;
     }
     if printed == 0 && format == Format::Table {
         errln!(

@@ -106,6 +106,9 @@ pub async fn query(
     };
     let Filter { since, until, .. } = results.summaries(None);
     gaps.retain(|gap| gap.overlaps(since, until));
+    if results.lines == 0 {
+        results.filter.check_unmatched().map_err(super::not_understood)?;
+    }
     if results.lines == 0 && results.printer.format == Format::Table {
         if gaps.is_empty() {
             errln!(

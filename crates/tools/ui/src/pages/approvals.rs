@@ -83,7 +83,8 @@ impl Approval {
     fn subject(&self) -> Markup {
         let alias = self.parameter("keyId").filter(|name| name.starts_with("alias/"));
         let other = SUBJECTS.iter().find_map(|name| self.parameter(name));
-        match self.parameter("keyArn") {
+        // A request to move an alias is about the alias, and not about its new key.
+        match self.parameter("keyArn").filter(|_| self.parameter("aliasName").is_none()) {
             Some(key) => key_name(key, alias.or(self.alias.as_deref())),
             None => other.map(|it| verbatim(&format!("{it:.160}"))).unwrap_or_default(),
         }
@@ -218,7 +219,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
     let is_whole = found.marker.is_none() && visit.param(AFTER).is_none();
     let decided_row = |one: &&Approval| {
         let mut cells = leading_cells(visit, one);
-        cells.push(html! { (one.badge()) " by " (person(visit, one.open.decided_by.as_deref().unwrap_or_default())) });
+        cells.push(html! { (one.badge()) @if let Some(by) = &one.open.decided_by { " by " (person(visit, by)) } });
         cells.push(one.expiry(visit));
         cells
     };

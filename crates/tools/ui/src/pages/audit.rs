@@ -225,6 +225,7 @@ fn nothing(visit: &Visit, criteria: &Criteria, has_gaps: bool) -> Markup {
         (None, false) => "No records match",
     };
     let help = html! {
+        @if let Err(error) = criteria.filter.check_unmatched() { p { strong { (&*error.message) } } }
         @if has_filters(visit) {
             "A filter needs a whole value, such as " code { "Decrypt" } " or " code { "user/alice" } ". "
         }

@@ -157,7 +157,11 @@ async fn record(plan: &Plan, config: &Config, rollback: &mut FileRollback) -> Re
     ];
     details.extend(first.operator.iter().map(|it| ("operatorArn", Value::Str(it.arn.as_str()))));
     let now = Timestamp(RealEnv.wall_now_ms());
-    let event = Record::service_event("RestoreRegion", now, &config.node.region, &details);
+    let audience = &keyward_audit::Audience::everybody();
+    let event = Record {
+        audience,
+        ..Record::service_event("RestoreRegion", now, &config.node.region, &details)
+    };
     trail.append(&event).map_err(audit_error)?.await.map_err(audit_error)?;
     trail.close().await.map_err(audit_error)
 }

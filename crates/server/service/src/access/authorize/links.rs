@@ -2,11 +2,11 @@
 //! to another Region, or whose session derives from such a principal. No policy lifts them.
 
 use keyward_api::Operation;
-use keyward_api::actions::ACTIONS;
+use keyward_api::actions::{self, ACTIONS};
 use keyward_api::guards::Reach;
-use keyward_model::Region;
+use keyward_model::{AccountId, KeyId, Region};
 use keyward_policy::{Explanation, Finding, Side};
-use keyward_state::{LinkTrust, TrustedKeys};
+use keyward_state::{LinkTrust, State, TrustedKeys};
 
 use super::{Check, Requester};
 
@@ -20,6 +20,50 @@ impl<'a> Requester<'a> {
         let (state, homes) = (self.state, std::iter::once(self.identity.home).chain(earlier));
         homes.filter_map(move |home| state.narrow_link(&home))
     }
+
+    /// Returns the keys that these links name.
+    pub(crate) fn key_reach(&self) -> KeyReach {
+        let limiting =
+            self.narrow_links().filter(|(_, trust)| trust.keys == TrustedKeys::Replicated);
+        KeyReach(limiting.map(|(region, _)| region.clone()).collect())
+    }
+}
+
+/// The keys that a caller reaches: those that each of these Regions has too. Calls on one key, lists,
+/// searches and reports all ask this.
+pub(crate) struct KeyReach(Vec<Region>);
+
+impl KeyReach {
+    pub(crate) fn is_limited(&self) -> bool {
+        !self.0.is_empty()
+    }
+
+    /// Returns why the caller does not reach a key, if so. `None` stands for any further key.
+    pub(crate) fn denial(&self, state: &State, key: Option<&KeyId>) -> Option<String> {
+        let lacks = |region: &&Region| key.is_none_or(|key| !state.is_replicated_in(key, region));
+        let region = self.0.iter().find(lacks)?;
+        Some(format!(
+            "the link with {region} names only replicated keys, which that Region has too"
+        ))
+    }
+
+    pub(crate) fn includes(&self, state: &State, key: &KeyId) -> bool {
+        self.0.iter().all(|region| state.is_replicated_in(key, region))
+    }
+
+    /// Returns the keys of an account that the caller reaches, by their ids.
+    pub(crate) fn keys<'a>(
+        &'a self,
+        state: &'a State,
+        account: AccountId,
+        after: Option<KeyId>,
+    ) -> impl Iterator<Item = KeyId> + 'a {
+        // The ids of multi-Region keys sort after all others.
+        let after = after.max(self.is_limited().then(|| KeyId::from_parts(false, [u8::MAX; 16])));
+        let next = move |after| state.list_keys(account, after, 1).items.pop();
+        std::iter::successors(next(after), move |id| next(Some(*id)))
+            .filter(move |id| self.includes(state, id))
+    }
 }
 
 /// Returns whether an action of KMS changes something that belongs to no key, such as a custom key
@@ -31,7 +75,9 @@ fn changes_more_than_keys(action: &str) -> bool {
 }
 
 fn shows_all_keys(permission: &str) -> bool {
-    ACTIONS.iter().any(|action| action.guards.shows_all_keys && action.permission == permission)
+    ACTIONS
+        .iter()
+        .any(|it| it.guards.reach == actions::Reach::AllKeys && it.permission == permission)
 }
 
 impl Check<'_> {
@@ -45,14 +91,11 @@ impl Check<'_> {
                     self.account
                 ));
             }
-            let is_other_key = match self.key {
-                Some(key) => !state.is_replicated_in(&key.id, region),
-                None => self.action == "kms:CreateKey" || shows_all_keys(self.action),
-            };
-            if is_other_key && trust.keys == TrustedKeys::Replicated {
-                return Some(format!(
-                    "the link with {region} names only replicated keys, which that Region has too"
-                ));
+            if (self.key.is_some() || self.action == "kms:CreateKey" || shows_all_keys(self.action))
+                && let Some(why) =
+                    self.requester.key_reach().denial(state, self.key.map(|key| &key.id))
+            {
+                return Some(why);
             }
             if changes_more_than_keys(self.action) {
                 return Some(format!(

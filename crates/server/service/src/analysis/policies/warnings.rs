@@ -81,8 +81,7 @@ impl Analysis {
             let linter = Linter { home: entity.home, ..self.linter(&entity.arn) };
             (entity.arn.clone(), linter.entity(entity))
         });
-        let next_key = |after| self.state.list_keys(self.account, after, 1).items.pop();
-        let keys = std::iter::successors(next_key(after_key), |id| next_key(Some(*id)));
+        let keys = self.reach.keys(&self.state, self.account, after_key);
         let of_keys = keys
             .filter_map(|id| Some((id.to_string(), self.lint_key(self.state.key(&id)?, &people))));
         Ok(self.page_of_warnings(of_entities.chain(of_keys)))

@@ -10,13 +10,18 @@ use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, RegionVersion, Tim
 use crate::codec;
 use crate::identities::META_APPROVAL_RULE;
 use crate::identities::approval::{Approval, ApprovalRule, ApproverProof};
-use crate::outcome::{ApprovalStatus, DONE, Outcome, Reply};
+use crate::outcome::{ApprovalStatus, DONE, Outcome, Reply, VoidCause};
 use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
 pub(crate) fn invalid_state(message: String) -> Outcome {
     Err(KmsError::new(ErrorCode::KMSInvalidStateException, message))
+}
+
+pub(crate) fn has_same_policies(states: [&State; 2], request: &Approval) -> bool {
+    let [seen, now] = states.map(|state| state.policy_changes(&request.asked()));
+    seen.len() == now.len() && seen.iter().zip(&now).all(|(a, b)| a.has_texts_of(b))
 }
 
 impl Tx<'_> {
@@ -39,9 +44,31 @@ impl Tx<'_> {
         }
     }
 
-    /// Ends the requests that approvers may have compared with the key's former policy.
+    /// Ends the approvals that an approver has given. An attempt in progress keeps none.
+    pub(crate) fn revoke_approvals(&mut self, matches: impl Fn(&PrincipalArn) -> bool) {
+        let is_given = |one: &Approval| one.status.approver().is_some_and(&matches);
+        if self.state.version() >= RegionVersion::VOID_REQUESTS {
+            self.void_approvals(VoidCause::ApproverRevoked, is_given);
+        }
+        self.remove_approvals(is_given);
+    }
+
+    pub(crate) fn void_approvals(&mut self, cause: VoidCause, matches: impl Fn(&Approval) -> bool) {
+        let (all, now) = (Arc::clone(&self.state.identities.approvals), self.date());
+        let is_open =
+            |one: &Approval| one.used_by.is_none() && one.status.is_live() && now < one.expires;
+        for one in all.values().filter(|one| is_open(one) && matches(one)) {
+            self.put_approval(Approval {
+                status: ApprovalStatus::Void(cause),
+                ..Approval::clone(one)
+            });
+        }
+    }
+
+    /// Before Region version 18, ends the requests that approvers may have compared with the key's former
+    /// policy.
     pub(crate) fn end_policy_approvals(&mut self, key: KeyId) {
-        if self.state.version() < RegionVersion::CLAIMS {
+        if !(RegionVersion::CLAIMS..RegionVersion::VOID_REQUESTS).contains(&self.state.version()) {
             return;
         }
         let resource = format!(":key/{key}");
@@ -56,13 +83,14 @@ impl Tx<'_> {
         });
     }
 
-    /// Makes a change in IAM, and ends the requests whose approvers have seen a policy that it changes.
+    /// Makes a change in IAM. Before Region version 18, ends the requests that show a policy that it changes.
     pub(crate) fn ending_outdated_approvals(
         &mut self,
         change: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
         if self.state.identities.approvals.is_empty()
-            || self.state.version() < RegionVersion::IAM_REVIEWS
+            || !(RegionVersion::IAM_REVIEWS..RegionVersion::VOID_REQUESTS)
+                .contains(&self.state.version())
         {
             return change(self);
         }
@@ -70,10 +98,9 @@ impl Tx<'_> {
         let reply = change(self)?;
         let after = self.state.clone();
         self.remove_approvals(|one| {
-            let [seen, now] = [&before, &after].map(|state| state.policy_changes(one));
-            let is_same =
-                seen.len() == now.len() && seen.iter().zip(&now).all(|(a, b)| a.has_texts_of(b));
-            one.used_by.is_none() && !matches!(one.status, ApprovalStatus::Denied(_)) && !is_same
+            one.used_by.is_none()
+                && one.status.is_live()
+                && !has_same_policies([&before, &after], one)
         });
         Ok(reply)
     }
@@ -99,8 +126,12 @@ impl Tx<'_> {
         let open: Vec<_> = approvals.values().filter(is_open).collect();
         let own =
             || open.iter().filter(|one| one.requester == new.requester && one.source == new.source);
-        let usable = own()
-            .filter(|one| one.covers(new) && (one.used_by.is_none() || one.used_by == new.used_by));
+        let is_void = |one: &&&Arc<Approval>| matches!(one.status, ApprovalStatus::Void(_));
+        let usable = own().filter(|one| {
+            !is_void(one)
+                && one.covers(new)
+                && (one.used_by.is_none() || one.used_by == new.used_by)
+        });
         if let Some(known) = usable.min_by_key(|one| one.used_by.is_none()) {
             if new.used_by.is_some() && known.status.approver().is_some() {
                 let expires = known.expires.min(Timestamp(now.0 + RETRY_WINDOW_MS));
@@ -111,9 +142,7 @@ impl Tx<'_> {
             }
             return Ok(Reply::Approval(known.id.clone(), known.status.clone()));
         }
-        let waits = |one: &&&Arc<Approval>| {
-            !matches!(one.status, ApprovalStatus::Denied(_)) && one.used_by.is_none()
-        };
+        let waits = |one: &&&Arc<Approval>| one.status.is_live() && one.used_by.is_none();
         let of_account =
             open.iter().filter(|one| one.requester.arn.account() == new.requester.arn.account());
         let is_full =
@@ -123,7 +152,14 @@ impl Tx<'_> {
                 "too many calls wait for approval: ask an approver to deny some (`keyward approval list`)",
             ));
         }
-        self.remove_approvals(|one| open.binary_search_by(|open| open.id.cmp(&one.id)).is_err());
+        // A requester can void its own requests, so those need a limit too.
+        let has_many = own().filter(is_void).count() >= APPROVALS_PER_PRINCIPAL_MAX;
+        let replaced =
+            Vec::from_iter(own().filter(|one| is_void(one) && (has_many || one.covers(new))));
+        self.remove_approvals(|one| {
+            open.binary_search_by(|open| open.id.cmp(&one.id)).is_err()
+                || replaced.iter().any(|it| it.id == one.id)
+        });
         self.put_approval(Approval { used_by: None, ..new.clone() });
         Ok(Reply::Approval(new.id.clone(), ApprovalStatus::Pending))
     }
@@ -156,6 +192,12 @@ impl Tx<'_> {
         let status = match (&known.status, approved) {
             (ApprovalStatus::Denied(by), _) => {
                 return invalid_state(format!("{by} has already denied approval {id}"));
+            }
+            (ApprovalStatus::Void(cause), _) => {
+                return invalid_state(format!(
+                    "request {id} is void because {}: the requester asks again by repeating the call",
+                    cause.text()
+                ));
             }
             (_, true) if proof.knows_holder_key => {
                 ApprovalStatus::ApprovedWithHolderKey(by.clone())

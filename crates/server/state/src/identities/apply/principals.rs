@@ -102,7 +102,7 @@ impl Tx<'_> {
         let revokes =
             valid.any(|(serial, _)| row.certificates.get(serial).is_some_and(|one| one.revoked));
         if (revokes || row.is_disabled()) && self.state.version() >= RegionVersion::GUARDS {
-            self.remove_approvals(|one| one.status.approver() == Some(&row.arn));
+            self.revoke_approvals(|by| *by == row.arn);
             self.remove_invitations(|one| one.by == row.arn);
         }
     }

@@ -61,7 +61,7 @@ async fn load<'a>(visit: &'a Visit, id: &str) -> Result<Case<'a>, Problem> {
         let unchanged = if visit.is_post() { " Your decision has changed nothing." } else { "" };
         let message = format!(
             "There is no open request {id}. The requester has repeated the call, or the request \
-             has expired, or has ended with a change of the rule, its approver or its policy.{unseen}{unchanged}"
+             has expired, or has ended with a change of the rule.{unseen}{unchanged}"
         );
         return Err(Problem::new(StatusCode::NOT_FOUND, "This request is not open", message)
             .link("Show all requests", Link::to("/approvals")));
@@ -90,7 +90,7 @@ async fn send(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Result<S
     };
     // The Region would accept a second approval, and replace the first approver and their proof.
     let status = approval.open.status.to_lowercase();
-    if status == "denied" || (approves && !approval.is_pending()) {
+    if status == "denied" || (approves && status == "approved") {
         let by = short_name(approval.open.decided_by.as_deref().unwrap_or_default());
         let message = format!("{by} has already {status} this request. Nothing has changed.");
         return Err(Problem::new(StatusCode::CONFLICT, "The request is already decided", message));
@@ -164,7 +164,7 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
         page = page.command(Shell::new("approval approve").arg(id));
     }
     match approval.open.status.as_str() {
-        "Denied" => page,
+        "Denied" | "Void" => page,
         _ => page.command(Shell::new("approval deny").arg(id)),
     }
 }
@@ -229,6 +229,7 @@ fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
     html! {
         @match approval.open.status.as_str() {
             "Denied" => p { (by) " has denied this request. To ask again, the requester repeats the call twice: the first attempt gets this answer." },
+            "Void" => p { "This request is void because " (approval.open.void_because.as_deref().unwrap_or_default()) ". To ask again, the requester repeats the call." },
             "Approved" => {
                 p { (by) " has approved this request. Nothing changes until the requester repeats the call with the same parameters." }
                 @if let Some(key) = own_deletion {

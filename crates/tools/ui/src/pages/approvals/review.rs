@@ -1,12 +1,12 @@
 //! What a request would do. An approver sees that before the request itself.
 
 use keyward_api::actions::{calls, parameters as p};
-use keyward_api::request_review::PolicyReview;
+use keyward_api::request_review::{Change, PolicyReview};
 use keyward_commands::Request;
 use maud::{Markup, html};
 
 use super::Approval;
-use crate::html::{Tone, card, notice, or_why, principal, prose, table};
+use crate::html::{Tone, card, notice, or_why, principal, prose, table, verbatim};
 use crate::pages::key::deletion::{recent_users, reviewed};
 use crate::pages::key::policy::{assumers, changed_lines, changes, effects};
 use crate::problem::Problem;
@@ -18,6 +18,7 @@ const DELETIONS: [&str; 2] = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"
 pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
     let operation = approval.open.operation.as_str();
     match (approval.parameter("keyArn"), approval.parameter("policy")) {
+        _ if approval.open.void_because.is_some() => Markup::default(),
         (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
             let present = approval.open.present_policy.as_deref();
             let (changes, effects) =
@@ -39,10 +40,25 @@ async fn review(visit: &Visit, approval: &Approval) -> Result<Markup, Problem> {
     let request =
         Request::new(calls::ReviewRequest).with(p::ApprovalId, approval.open.approval_id.as_str());
     let review = visit.analyst()?.call(request).await?;
-    match review.deletion.zip(approval.parameter("keyArn")) {
-        Some((deletion, key)) => reviewed(visit, key, deletion).await,
-        None => Ok(html! { @for one in &review.policies { (policy(one)) } }),
-    }
+    let details = match review.deletion.zip(approval.parameter("keyArn")) {
+        Some((deletion, key)) => reviewed(visit, key, deletion).await?,
+        None => html! { @for one in &review.policies { (policy(one)) } },
+    };
+    Ok(html! { (before_and_after(&review.changes)) (details) })
+}
+
+fn before_and_after(changes: &[Change]) -> Markup {
+    let value = |text: Option<&str>| text.map_or(html! { span.muted { "None" } }, verbatim);
+    let rows = changes.iter().map(|it| {
+        let after = if it.before == it.after {
+            html! { span.muted { "The same" } }
+        } else {
+            value(it.after.as_deref())
+        };
+        vec![verbatim(&it.what), value(it.before.as_deref()), after]
+    });
+    let note = "The request becomes void if one of these changes";
+    html! { @if !changes.is_empty() { (card("Before and after", note, table(&["What", "Before", "After"], rows))) } }
 }
 
 fn policy(review: &PolicyReview) -> Markup {
@@ -66,6 +82,9 @@ fn policy(review: &PolicyReview) -> Markup {
     let affected = html! {
         @if review.affected.is_empty() { p.muted { "No existing principal is listed." } }
         @else { (table(&["Principal", "Change"], rows)) }
+        @for (title, actions) in [("gain", &review.gained_actions), ("lose", &review.lost_actions)] {
+            @if !actions.is_empty() { p { "Actions that they may " (title) ": " span.mono { (actions.join(", ")) } } }
+        }
         @if review.unlisted > 0 { p { "And " (review.unlisted) " more." } }
     };
     html! { (card("What changes", review.place.text(), changes)) (card("Whom it concerns", "", affected)) }

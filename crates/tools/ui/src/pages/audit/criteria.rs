@@ -77,6 +77,7 @@ impl Criteria {
         let order = Order::NewestFirst;
         let filter =
             Filter { since, until, principal, key, name, outcome, order, ..Filter::default() };
+        filter.check().map_err(|error| Problem::invalid(error.message.to_string()))?;
         Ok(Self { hides_reads: !shows_reads && can_hide_reads(&filter), filter, meaning })
     }
 
@@ -127,8 +128,13 @@ pub(super) fn with_filters(visit: &Visit, link: Link) -> Link {
 
 pub(super) fn form(visit: &Visit) -> Markup {
     let field = |label, name, example| input(label, name, visit.param(name), example);
-    let outcomes =
-        [("", "Any"), ("success", "Succeeded"), ("failure", "Any error"), ("denied", "Denied")];
+    let outcomes = [
+        ("", "Any"),
+        ("success", "Succeeded"),
+        ("failure", "Any error"),
+        ("denied", "Denied"),
+        ("waiting", "Needed approval"),
+    ];
     let fields = html! {
         (field("Key", "key", "alias/NAME, id or ARN"))
         (field("Principal", "principal", "user/NAME or ARN"))

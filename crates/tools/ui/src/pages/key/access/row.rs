@@ -100,7 +100,8 @@ impl Table<'_> {
         let columns =
             [Some("Principal"), self.has_can.then_some("Can"), self.has_did.then_some(&did)];
         let cells = |row| {
-            let sides = [self.has_can.then(|| self.can(row)), self.has_did.then(|| self.did(row))];
+            let sides =
+                [self.has_can.then(|| self.can(row, rows)), self.has_did.then(|| self.did(row))];
             [self.name(row)].into_iter().chain(sides.into_iter().flatten()).collect()
         };
         table(&Vec::from_iter(columns.into_iter().flatten()), rows.iter().map(cells))
@@ -130,12 +131,15 @@ impl Table<'_> {
         }
     }
 
-    fn can(&self, row: &Row<'_>) -> Markup {
+    fn can(&self, row: &Row<'_>, all: &[Row<'_>]) -> Markup {
+        let roles =
+            Vec::from_iter(all.iter().filter(|it| it.assumers.iter().any(|arn| *arn == row.arn)));
         let groups = GROUPS.map(|(group, name)| (name, row.group(group)));
         let groups: Vec<_> = groups.into_iter().filter(|(_, all)| !all.is_empty()).collect();
         html! {
             @if groups.is_empty() {
-                span.muted { "Nothing now" }
+                @if roles.is_empty() { span.muted { "Nothing directly" } }
+                @for role in &roles { div { "All that " (principal(role.arn, Some(&self.key.account))) " can, by assuming it." } }
             } @else {
                 div.groups {
                     @for (name, actions) in &groups {

@@ -1,0 +1,129 @@
+//! Decides which accounts a call concerns, once it is authorized. Its record stores that.
+
+use keyward_api::Rpc;
+use keyward_api::actions::parameters as p;
+use keyward_api::actions::{Callers, Handler};
+use keyward_api::guards::Subject;
+use keyward_audit::{Audience, Others};
+use keyward_env::Env;
+use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, PrincipalArn};
+use keyward_state::{Asked, State};
+
+use crate::access::call::Caller;
+use crate::identities::approvals::Concern;
+use crate::identities::context::ActionContext;
+use crate::kms::Kms;
+use crate::resolve::account_in;
+
+impl<E: Env> Kms<E> {
+    /// Returns the audience of a call that was not authorized. It has only what its caller has sent, and
+    /// an operator may have sent the names of any account.
+    pub(super) fn audience_of_rejected(&self, caller: Option<&Caller>) -> Audience {
+        let state = self.host.node.state();
+        let is_operator = |arn| state.principal(arn).is_some_and(|it| it.kinds.operator);
+        let principal = caller.map(|caller| &caller.principal).filter(|arn| !is_operator(arn));
+        principal.map(|arn| Audience::of(arn.account())).unwrap_or_default()
+    }
+}
+
+/// Returns whether the two-person rule has stopped a call that was authorized.
+pub(super) fn is_denial(error: &KmsError) -> bool {
+    error.code == ErrorCode::AccessDeniedException
+}
+
+pub(super) fn of_action(ctx: &ActionContext<'_>) -> Concern {
+    let (action, own) = (ctx.request.action, ctx.requester.account());
+    let is_operator = ctx.requester.identity.is_operator();
+    let request = ctx.request.get(p::ApprovalId).and_then(|id| ctx.state.approvals().get(id));
+    let audience = match action.handler {
+        _ if let Some(request) = request => return Concern::of(request),
+        Handler::AssumeRole => {
+            Audience::of(own).with_owners([ctx.target.map(|it| it.account), None])
+        }
+        Handler::CreateServiceSession => {
+            Audience::affecting(ctx.request.text(p::SourceAccount).parse())
+        }
+        Handler::SetApprovalRule | Handler::SetServiceScope => Audience::everybody(),
+        // The name of a keeper from another account is not this account's to know.
+        Handler::SealBreakGlass | Handler::OpenBreakGlass | Handler::CloseBreakGlass
+            if is_operator || own != ctx.account =>
+        {
+            Audience {
+                account: (!is_operator).then_some(own),
+                others: Others::Affected(vec![ctx.account]),
+            }
+        }
+        _ if !is_operator => Audience::of(own),
+        _ if action.service() == "iam" => Audience::of(ctx.account),
+        _ if matches!(action.guards.callers, Callers::Operators | Callers::Everybody) => {
+            Audience::default()
+        }
+        // An operator's question can name anything of the Region.
+        _ => {
+            let named = ctx.request.get(p::KeyId).and_then(account_in);
+            Audience::affecting(ctx.request.get(p::Account).map(|_| ctx.account).or(named))
+        }
+    };
+    Concern { audience, key: None }
+}
+
+/// The subject of an operator's RPC says in which accounts it changes who has power.
+pub(super) fn of_rpc(state: &State, rpc: &Rpc, asked: &Asked<'_>) -> Audience {
+    let accounts = |name| asked.items(name).filter_map(|id| id.parse::<AccountId>().ok());
+    match rpc.subject {
+        Subject::Principal | Subject::Credential => {
+            let key = asked.parameter("accessKeyId").and_then(|id| state.access_key(id));
+            let named = asked.parameter("arn").and_then(|arn| arn.parse::<PrincipalArn>().ok());
+            let Some(arn) = named.or(key.map(|key| key.principal.clone())) else {
+                return Audience::default();
+            };
+            let reaches_all = arn.kind() == EntityKind::Service
+                || state.principal(&arn).is_some_and(|it| it.kinds.operator)
+                || asked.items("kinds").any(|kind| kind == "operator");
+            let others = if reaches_all { Others::All } else { Others::None };
+            Audience { others, ..Audience::of(arn.account()) }
+        }
+        Subject::Link => {
+            let peer =
+                asked.linked_region().and_then(|name| state.peer_region(&name.parse().ok()?));
+            let is_wide = asked.parameter("trust.keys").is_none() && rpc.name != "ForgetRegion";
+            if is_wide || peer.is_some_and(|peer| peer.trust.is_none()) {
+                return Audience::everybody();
+            }
+            let former = peer.iter().flat_map(|peer| &peer.trust).flat_map(|it| &it.accounts);
+            Audience::affecting(former.copied().chain(accounts("trust.accounts")))
+        }
+        Subject::Hsm => {
+            let known = asked.parameter("clusterId").and_then(|id| state.hsm(id));
+            let former = known.iter().flat_map(|it| &it.accounts).copied();
+            Audience::affecting(former.chain(accounts("accounts")).chain(accounts("addAccounts")))
+        }
+        Subject::HeldKeys => {
+            Audience::affecting(asked.key_ids().filter_map(|id| Some(state.key(&id)?.account)))
+        }
+        // An authority vouches for principals, and the others open all key material.
+        Subject::Authority | Subject::Member | Subject::Roots | Subject::RecoveryKey => {
+            Audience::everybody()
+        }
+        Subject::QuotaLimits
+        | Subject::Budget
+        | Subject::DomainKey
+        | Subject::BackupRule
+        | Subject::BackupStore
+        | Subject::RegionVersion
+        | Subject::OneStep => Audience::default(),
+        // Operators do not call the key service.
+        Subject::NewKey
+        | Subject::KeyState
+        | Subject::KeyDeletion
+        | Subject::KeyDescription
+        | Subject::KeyPolicy
+        | Subject::KeyTags
+        | Subject::KeyRotation
+        | Subject::KeyMaterial
+        | Subject::KeyRegions
+        | Subject::KeyAlias
+        | Subject::KeyGrant
+        | Subject::KeyStore => Audience::default(),
+    }
+}

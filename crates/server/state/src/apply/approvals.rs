@@ -1,0 +1,28 @@
+//! Voids the requests that a command has outdated.
+
+use keyward_model::RegionVersion;
+
+use crate::identities::apply::approvals::has_same_policies;
+use crate::outcome::VoidCause;
+use crate::state::State;
+use crate::tx::Tx;
+
+impl Tx<'_> {
+    /// Returns the state for [`Self::void_outdated_approvals`], if a command could outdate a request.
+    pub(crate) fn state_under_review(&self) -> Option<State> {
+        let mut all = self.state.approvals().values();
+        (self.state.version() >= RegionVersion::VOID_REQUESTS
+            && all.any(|one| one.status.is_live()))
+        .then(|| self.state.clone())
+    }
+
+    /// Voids the requests whose review would differ from that in the state `before`.
+    pub(crate) fn void_outdated_approvals(&mut self, before: &State) {
+        let after = self.state.clone();
+        self.void_approvals(VoidCause::Outdated, |one| {
+            let asked = one.asked();
+            before.effects(&asked) != after.effects(&asked)
+                || !has_same_policies([before, &after], one)
+        });
+    }
+}

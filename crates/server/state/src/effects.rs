@@ -1,0 +1,116 @@
+//! What a change would replace, and with what. An approver sees that, a request lapses when it differs,
+//! and the record of the change names it. Each RPC declares its subject, and each action its kind of write.
+
+mod identities;
+mod keys;
+mod region;
+
+use std::borrow::Cow;
+
+use keyward_api::RPCS;
+use keyward_api::actions::{Action, Handler};
+use keyward_api::guards::Subject;
+
+use crate::identities::asked::Asked;
+use crate::state::State;
+
+/// A value before and after a change. If both are the same, the change only depends on it.
+#[derive(Debug, PartialEq, Eq)]
+pub struct Effect<'a> {
+    /// Its name.
+    pub what: Cow<'a, str>,
+    /// `None` if it does not exist yet.
+    pub before: Option<Cow<'a, str>>,
+    /// `None` if the change removes it.
+    pub after: Option<Cow<'a, str>>,
+}
+
+impl<'a> Effect<'a> {
+    fn new(
+        what: impl Into<Cow<'a, str>>,
+        before: Option<impl Into<Cow<'a, str>>>,
+        after: Option<impl Into<Cow<'a, str>>>,
+    ) -> Self {
+        Self { what: what.into(), before: before.map(Into::into), after: after.map(Into::into) }
+    }
+
+    fn kept(what: impl Into<Cow<'a, str>>, value: Option<impl Into<Cow<'a, str>>>) -> Self {
+        let value: Option<Cow<'a, str>> = value.map(Into::into);
+        Self::new(what, value.clone(), value)
+    }
+}
+
+/// Joins items with commas. `None` if there are none.
+fn list(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
+    let items = Vec::from_iter(items.into_iter().map(|item| item.to_string()));
+    (!items.is_empty()).then(|| items.join(", "))
+}
+
+fn hex(bytes: &[u8]) -> String {
+    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
+}
+
+fn from_hex(text: &str) -> Option<Vec<u8>> {
+    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
+    (0..text.len()).step_by(2).map(byte).collect()
+}
+
+impl Asked<'_> {
+    /// Describes the parameters that are present among `names`.
+    fn terms(&self, names: &[&str]) -> Option<String> {
+        let is_named = |known: &str| names.contains(&known.split('.').next().unwrap_or(known));
+        let found = self.parameters.iter().filter(|(name, _)| is_named(name));
+        list(found.map(|(name, value)| format!("{name} {value}")))
+    }
+}
+
+impl State {
+    /// Returns the effects of a call, apart from [`Self::policy_changes`].
+    #[must_use]
+    pub fn effects<'a>(&'a self, asked: &Asked<'a>) -> Vec<Effect<'a>> {
+        let rpc = RPCS.iter().find(|rpc| rpc.name == asked.operation);
+        // IAM has calls of the same names as operators, which name a principal by its ARN.
+        let action = Action::named(asked.operation).filter(|_| asked.parameter("arn").is_none());
+        let subject = match (action.map(|it| it.handler), rpc) {
+            (Some(Handler::Write(kind, write)), _) => {
+                return self.effects_in_iam(asked, kind, write);
+            }
+            (Some(handler), _) => return self.effects_of_action(asked, handler),
+            (None, rpc) => rpc.map_or(Subject::OneStep, |rpc| rpc.subject),
+        };
+        let on_key = |of: keys::OfKey<'a>| match self.asked_key(asked) {
+            Some(key) => of(self, asked, key),
+            None => vec![Effect::kept("key", None::<&str>)],
+        };
+        match subject {
+            Subject::NewKey => keys::new_key(asked),
+            Subject::KeyState => on_key(keys::state),
+            Subject::KeyDeletion => on_key(keys::deletion),
+            Subject::KeyDescription => on_key(keys::description),
+            Subject::KeyPolicy => on_key(keys::policy),
+            Subject::KeyTags => on_key(keys::tags),
+            Subject::KeyRotation => on_key(keys::rotation),
+            Subject::KeyMaterial => on_key(keys::material),
+            Subject::KeyRegions => on_key(keys::regions),
+            Subject::KeyGrant => on_key(keys::grant),
+            Subject::KeyAlias => keys::alias(self, asked),
+            Subject::KeyStore => keys::store(self, asked),
+            Subject::HeldKeys => keys::held(self, asked),
+            Subject::Principal => identities::principal(self, asked),
+            Subject::Credential => identities::credential(self, asked),
+            Subject::Authority => region::authority(self, asked),
+            Subject::Link => region::link(self, asked),
+            Subject::QuotaLimits => region::quota(self, asked),
+            Subject::Budget => region::budget(self, asked),
+            Subject::Hsm => region::hsm(self, asked),
+            Subject::Member => region::member(self, asked),
+            Subject::Roots => region::roots(self, asked),
+            Subject::DomainKey => region::domain_key(self),
+            Subject::RecoveryKey => region::recovery_key(self, asked),
+            Subject::BackupRule => region::backup_rule(self, asked),
+            Subject::BackupStore => region::backup_store(self, asked),
+            Subject::RegionVersion => region::version(self, asked),
+            Subject::OneStep => Vec::new(),
+        }
+    }
+}
