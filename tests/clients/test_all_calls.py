@@ -89,7 +89,11 @@ class WithAccessKey:
         self.credentials = Credentials(key["AccessKeyId"], key["SecretAccessKey"], key.get("SessionToken"))
         self.host = f"127.0.0.1:{aws_ports(site.regions)[0]}"
 
-    def error(self, service, name, request):
+    def error(self, *call):
+        status, body = self.send(*call)
+        return stubs.messages.ErrorDetail.FromString(b"" if status == 200 else body)
+
+    def send(self, service, name, request):
         if service == "kms":
             body, headers = request.SerializeToString(), {"X-Amz-Target": f"TrentService.{name}"}
         else:
@@ -99,9 +103,9 @@ class WithAccessKey:
         connection = http.client.HTTPConnection(self.host, timeout=TIMEOUT_SECONDS)
         connection.request("POST", "/", body, dict(signed.headers))
         with connection.getresponse() as response:
-            detail = b"" if response.status == 200 else response.read()
+            answer = response.status, response.read()
         connection.close()
-        return stubs.messages.ErrorDetail.FromString(detail)
+        return answer
 
 
 def callers(site, other, issuer):

@@ -65,7 +65,7 @@ def test_naming_another_account_hides_no_call(operator, auditor, outsider):
     person.fails(f"key access {outsider('key create')['Arn']}")
     seen = {event["eventName"]: event["requestParameters"] for event in events(auditor, f"--principal {person.arn}")}
     assert seen["DenyRequest"]["reason"] == root(OTHER_ACCOUNT)
-    assert seen["ListKeyAccess"] is None
+    assert OTHER_ACCOUNT in seen["ListKeyAccess"]["keyId"]
 
 
 def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(binary, tmp_path):
@@ -79,8 +79,10 @@ def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(b
         assert "approval id" in operator.fails(
             f"policy create MarkedName {tmp_path}/policy.json --account {OTHER_ACCOUNT}"
         )
-        seen = events(auditor)
-    assert "CreatePolicy" in [event["eventName"] for event in seen] and "Marked" not in json.dumps(seen)
+        assert "Marked" not in json.dumps(events(auditor))
+        [waiting] = events(operator, f"--account {OTHER_ACCOUNT} --outcome waiting")
+        assert waiting["requestParameters"]["policyName"] == "MarkedName"
+        assert events(operator, f"--account {OTHER_ACCOUNT} --outcome denied") == []
 
 
 def test_an_operators_change_of_an_access_key_belongs_to_its_account(operator, auditor, outsider):
@@ -249,3 +251,19 @@ def test_retention_leaves_a_gap_only_in_its_own_period(binary, tmp_path):
             for query, name in [("since=2020-01-01", "events-partial.jsonl"), (f"since={since}", "events.jsonl")]:
                 exported = console.client.press(console.client.get(f"/audit?{query}"), "Export")
                 assert exported.headers["Content-Disposition"].endswith(f"={name}")
+
+
+@pytest.mark.parametrize("command", ["audit query", "audit events"])
+def test_a_filter_that_is_not_understood_is_an_error(dev, operator, command):
+    key = dev.key().split("/")[1]
+    for option, why in [
+        (f"--key {key}", "--key-id"),
+        ("--key alias/orders", "--key-id"),
+        ("--event Decrpyt", "no event 'Decrpyt'"),
+        ("--error AccesDenied", "is no error"),
+        ("--principal alice", "whole ARN"),
+    ]:
+        result = operator.run(f"{command} {option}", status=2)
+        assert why in result.stderr and not result.stdout
+    for option in ["--event ResumeNode", "--event s3:GetObject", "--error NoSuchEntity --event Decrypt"]:
+        assert operator.run(f"{command} {option} --output json").stdout == ""

@@ -208,7 +208,7 @@ def test_a_call_without_tls_has_no_tls_details(made):
 def test_a_filter_takes_the_name_from_a_policy_and_warns_of_a_short_principal(made):
     for name in ["kms:Encrypt", "iam:CreateRole", "sts:AssumeRole"]:
         assert query(made.dev, f"--event {name}") == query(made.dev, f"--event {name[4:]}") != []
-    assert "needs a whole ARN" in made.dev.run("audit query --principal dev --output=json").stderr
+    assert "whole ARN" in made.dev.fails("audit query --principal dev --output=json", status=2)
 
 
 def test_an_export_has_only_cloudtrails_members(made):

@@ -105,7 +105,7 @@ def test_what_a_principal_can_do_stands_beside_what_it_did(web, busy, people):
     assert "Encrypt 2 calls" in user.text
     assert idle.one(".chip.unused").text == "Decrypt*"
     assert idle.one(".badge.warning")
-    assert "Nothing now" in outsider.text
+    assert "Nothing directly" in outsider.text
     assert [figure.text for figure in page.all(".figures strong")] == ["3", "1", "2", "1"]
 
     assert "kms:Encrypt" in web.get(user.one(".chip.used")["href"]).text

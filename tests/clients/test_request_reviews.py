@@ -49,7 +49,7 @@ def reviewed(people, request):
 
 
 def is_open(people, request):
-    return request in str(people.approver("approval list"))
+    return people.approver(f"approval show {request}")["Approval"]["Status"] != "Void"
 
 
 def test_a_trust_policy_shows_its_lines_its_warnings_and_who_gains(people):

@@ -253,7 +253,8 @@ def test_an_approval_ends_with_its_approver(first, rule, how):
     if how == "disable":
         second("approval approve", first.asks(f"principal enable {third.arn}"))
         approved(first, second, f"principal disable {third.arn}")
-        first(f"principal enable {third.arn}")
+        # That approval was for a principal that nobody had disabled.
+        approved(first, second, f"principal enable {third.arn}")
     else:
         approved(first, second, f"principal revoke {third.arn} {certificate['SerialNumber']}")
     first.asks(f"key disable {ended}")

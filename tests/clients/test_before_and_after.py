@@ -1,0 +1,99 @@
+"""What an approver compares, when a request becomes void, and what no operator can do alone."""
+
+import pytest
+from follow_support import protected
+from history_support import Site
+from parity.access import allow, deny, policy, root, trust
+from support import ACCOUNT, REGION, Regions
+
+IAM = f"arn:aws:iam::{ACCOUNT}"
+GUARDED = "AssumeRole CreateGrant RevokeGrant UpdateAlias DisableKey TagResource PutRolePolicy SetQuota"
+
+
+@pytest.fixture(scope="module")
+def site(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        site(f"principal create {IAM}:user/second --kind operator --out second")
+        site.second, site.admin = site.person("second"), site.new_user()
+        site(f"policy attach AdministratorAccess {site.admin.user}")
+        site(f"approval require {GUARDED}")
+        yield site
+
+
+def changes(site, request):
+    review = site.second(f"approval show {request}")["Review"]
+    return {it["What"]: (it["Before"], it["After"]) for it in review["Changes"]}
+
+
+def status(site, request):
+    return site.second(f"approval show {request}")["Approval"]["Status"]
+
+
+def approved(site, person, command, **options):
+    site.second(f"approval approve {person.asks(command, **options)}")
+    return person(command, **options)
+
+
+def test_a_move_of_an_alias_names_the_key_that_loses_it(site):
+    old, new, third = (site.admin("key create")["Arn"] for _ in range(3))
+    site.admin(f"alias create alias/orders {old}")
+    request = site.admin.asks(f"alias update alias/orders {new}")
+    assert changes(site, request) == {"key of alias/orders": (old, new)}
+    assert old in site.second.run(f"approval show {request}").stdout
+    site.second(f"approval approve {request}")
+
+    site.admin(f"key encrypt {old}")
+    assert status(site, request) == "Approved"
+    approved(site, site.admin, f"alias update alias/orders {third}")
+    [record] = site.records("UpdateAlias", '"replaced"')
+    assert record["additionalEventData"]["keyward"]["replaced"] == {"key of alias/orders": old}
+    approved(site, site.admin, f"alias update alias/orders {old}")
+    assert status(site, request) == "Void"
+    assert "is void because" in site.second.fails(f"approval approve {request}")
+    assert f"{request} is void" in site.admin.fails(f"alias update alias/orders {new}")
+    assert not any(calls["Denied"] for row in site.admin(f"key access {new}")["Principals"] for calls in row["Did"])
+
+
+def test_a_grant_is_shown_when_it_is_made_and_when_it_is_revoked(site):
+    key = site.admin("key create")["Arn"]
+    create = f"grant create {key} {site.admin.arn} Decrypt"
+    [(what, (before, after))] = changes(site, site.admin.asks(create)).items()
+    assert site.admin.arn in what and before is None and "Decrypt" in after
+    revoke = f"grant revoke {key} {approved(site, site.admin, create)['GrantId']}"
+    assert changes(site, site.admin.asks(revoke)) == {"grant": (f"{site.admin.arn} may call Decrypt", None)}
+
+
+def test_a_change_of_the_trust_policy_voids_the_requests_for_a_role(site):
+    site.admin("role create worker --trust -", stdin=trust(site.admin.arn))
+    wider = policy(allow(["kms:Decrypt", "kms:Encrypt"]), deny("kms:Sign"))
+    requests = [
+        site.admin.asks("policy put own role/worker -", stdin=wider),
+        site.admin.asks(f"role assume {IAM}:role/worker"),
+    ]
+    [review] = site.second(f"approval show {requests[0]}")["Review"]["Policies"]
+    assert (set(review["GainedActions"]), review["LostActions"]) == ({"kms:Encrypt", "kms:Decrypt"}, ["kms:Sign"])
+    for request in requests:
+        assert site.admin.arn in changes(site, request)["trust policy"][0]
+        site.second(f"approval approve {request}")
+    site.admin("role set-trust worker -", stdin=trust(root(ACCOUNT)))
+    assert [status(site, it) for it in requests] == ["Void", "Void"]
+
+
+def test_an_operators_request_shows_the_present_setting(site):
+    approved(site, site, "quota set --each-principal --limit 1000000/day")
+    [(before, after)] = changes(site, site.asks("quota set --each-principal --limit 2000000/day")).values()
+    assert "1000000" in before.replace(",", "") and "2000000" in after
+    assert changes(site, site.asks("approval off"))["guarded operations"][1] is None
+
+
+def test_under_the_two_person_rule_an_operator_cannot_stand_in_for_the_job(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site(f"principal create {IAM}:user/second --kind operator --out second")
+        site("approval require Destruction")
+        site("key create")
+        refused = site.run(f"backup run --to {tmp_path}/scratch", status=None)
+        assert refused.returncode != 0 and "backup identity" in refused.stderr
+        assert site("backup status")["UnstoredMaterials"] == 1
+        site.job("run")
+        assert site("backup status")["UnstoredMaterials"] == 0
