@@ -181,8 +181,9 @@ fn the_tests_of_every_crate_give_libraries_the_same_features() {
 
 /// The modules of `keyward-service`, from the bottom. Those in one line do not use each other.
 const SERVICE_MODULES: &[&[&str]] = &[
-    &["errors", "digest", "emulation", "compute", "buckets", "audit", "fuzz"],
-    &["resolve", "messages"],
+    &["errors", "digest", "emulation", "compute", "buckets", "fuzz"],
+    &["resolve"],
+    &["audit", "messages"],
     &["host", "access"],
     &["searches", "quota", "certificates", "faults", "issuers", "key_stores"],
     &["usage", "trails", "identities"],
