@@ -153,7 +153,7 @@ def test_a_row_opens_its_request_and_its_whole_record(dev, web):
         ({"key": "x" * 3000}, 400, "2048 bytes"),
         ({"principal": MARKUP}, 400, "user/NAME"),
         ({"operation": "Get*"}, 400, "whole name"),
-        ({"outcome": "fine"}, 400, "success, failure or denied"),
+        ({"outcome": "fine"}, 400, "success, failure, denied or waiting"),
         ({"since": "yesterday"}, 400, "2026-11-25 14:30"),
         ({"since": "2026-01-02", "until": "2026-01-02"}, 400, "earlier than"),
         ({"after": "1-x"}, 400, "position"),

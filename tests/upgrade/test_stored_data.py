@@ -343,7 +343,9 @@ def test_a_request_ends_with_its_iam_policy_only_after_finalizing(old, commit):
     def outlives(action):
         request = old.us.request_approval(*put("Decrypt"))
         old.us.approved(*put(action))
-        return request in str(old.us("approval", "list"))
+        return any(
+            it["ApprovalId"] == request and it["Status"] != "Void" for it in old.us("approval", "list")["Approvals"]
+        )
 
     old.start()
     old.us.approved("user", "create", "reviewed", f"--account={ACCOUNT}")
