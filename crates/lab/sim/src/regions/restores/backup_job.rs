@@ -92,11 +92,16 @@ impl Job {
     }
 
     async fn store_snapshot(&mut self, node: usize) -> Result<Header, String> {
+        // A draft is on the volume on which it was begun.
+        let was_bare = self.store.lock().is_bare;
         let (mut header, mut file) = self.receive(node).await?;
         if self.compare(node).await?.has_noted_history {
             (header, file) = self.receive(node).await?;
         }
-        self.put(|store| store.snapshots.push((header.clone(), file))).await?;
+        let put = |store: &mut BackupStore| {
+            store.snapshots.extend((store.is_bare == was_bare).then(|| (header.clone(), file)));
+        };
+        self.put(put).await?;
         self.compare(node).await?;
         let mut store = self.store.lock();
         (store.runs, self.is_behind) = (store.runs + 1, false);

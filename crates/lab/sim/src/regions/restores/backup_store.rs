@@ -22,6 +22,8 @@ pub(super) fn recovery_key() -> RecoverySecret {
 pub(super) struct BackupStore {
     pub snapshots: Vec<(Header, Vec<u8>)>,
     pub parts: Vec<Part>,
+    /// Whether it is the directory below a volume that is not mounted.
+    pub is_bare: bool,
     /// Whether it throttles every request.
     pub is_down: bool,
     /// The number of the first snapshots that are in an archive. Only their labels can be read.

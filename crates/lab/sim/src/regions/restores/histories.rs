@@ -135,7 +135,8 @@ impl Operator {
             }
             72..=75 => {
                 self.until_stored().await?;
-                let volume = std::mem::take(&mut *self.store.lock());
+                let bare = BackupStore { is_bare: true, ..BackupStore::default() };
+                let volume = std::mem::replace(&mut *self.store.lock(), bare);
                 let known = BTreeSet::from_iter(self.samples.values().map(|it| it.key));
                 let used = [self.use_new_material().await, self.use_new_material().await];
                 *self.store.lock() = volume;
