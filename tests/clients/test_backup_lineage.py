@@ -56,6 +56,7 @@ def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(bi
     assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
     restored = plan(site, "backup", "restore", "--snapshot-name", last)
     # Its domain key opens the later snapshot too.
+    assert restored["Verdict"] == "complete-until"
     assert (restored["Keys"], restored["HistoriesNotMerged"]) == (1, []) and key not in restored["KeysLost"]
 
 
