@@ -47,7 +47,7 @@ pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
         ("TakenBy", json!(header.node)),
         ("Version", json!(header.version)),
         ("Format", json!(keyward_snapshot::FORMAT)),
-        ("Schema", json!(header.region_version().number())),
+        ("Schema", json!(header.later_schema.unwrap_or(header.schema))),
         ("Keys", json!(header.keys)),
         ("KeysGone", json!(header.deleted_keys)),
         ("AuditEnds", audit_ends(&header.audit)),

@@ -160,9 +160,16 @@ pub(super) fn store<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> 
         .and_then(|id| state.own_key_store(asked.account, id).ok());
     let before = store.map(|store| match &store.backend {
         StoreBackend::Token { cluster, .. } => format!("{}, in {cluster}", store.name),
-        StoreBackend::Proxy { endpoint, path, access_key_id } => {
-            format!("{}, at {endpoint}{path} with access key {access_key_id}", store.name)
+        StoreBackend::Proxy { endpoint, path, .. } => {
+            format!("{}, at {endpoint}{path}", store.name)
         }
+    });
+    // No record names a part of the credential, so it is not among the replaced values.
+    let access_key = store.and_then(|store| match &store.backend {
+        StoreBackend::Proxy { access_key_id, .. } => {
+            Some(Effect::kept("access key until now", Some(access_key_id.to_string())))
+        }
+        StoreBackend::Token { .. } => None,
     });
     let after = match Op::named(asked.operation) {
         Some(Op::DeleteCustomKeyStore) => None,
@@ -170,7 +177,7 @@ pub(super) fn store<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> 
         Some(Op::DisconnectCustomKeyStore) => Some("the same, disconnected".to_owned()),
         _ => asked.terms(&SETTINGS).or(Some("the same, with a new secret".to_owned())),
     };
-    vec![Effect::new("custom key store", before, after)]
+    [Effect::new("custom key store", before, after)].into_iter().chain(access_key).collect()
 }
 
 impl<'a> Asked<'a> {
