@@ -1,23 +1,19 @@
 """`keyward backup` with S3: keyward-s3, a store with faults, and SeaweedFS."""
 
 import concurrent.futures
-import contextlib
 import json
-import os
 import socket
 import ssl
-import subprocess
 
 import boto3
 import botocore.config
-import botocore.exceptions
 import pytest
+from backup_seaweedfs import SECRET, Bucket, seaweedfs
 from backup_support import Job, with_old_records
+from follow_support import decrypts, protected
 from mock_s3 import error, mock_s3
-from programs import program
-from support import OTHER_REGION, accepts_connections, reserve_ports, run, wait_until
-
-SECRET = "a-secret-that-no-message-shows"
+from support import OTHER_REGION, run, wait_until
+from test_access_commands import IAM
 
 
 @pytest.fixture
@@ -88,32 +84,31 @@ def test_keyward_s3_in_another_region(s3_regions, job):
 
 @pytest.mark.integration
 def test_seaweedfs(s3_regions, job, tmp_path):
-    user = {"name": "test", "credentials": [{"accessKey": "test", "secretKey": SECRET}], "actions": ["Admin"]}
-    (tmp_path / "s3.json").write_text(json.dumps({"identities": [user]}))
-    (tmp_path / "data").mkdir()
-    with reserve_ports() as reserved, (tmp_path / "weed.log").open("w") as log:
-        port = reserved.getsockname()[1] + 1
-        listeners = [f"{part}.port{kind}" for part in ["s3", "master", "volume", "filer"] for kind in ["", ".grpc"]]
-        command = [program("weed"), "server", "-dir=data", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3"]
-        command += ["-s3.config=s3.json", "-master.telemetry=false", "-master.volumeSizeLimitMB=8"]
-        command += ["-s3.port.iceberg=0", *(f"-{name}={port + number}" for number, name in enumerate(listeners))]
-        weed = subprocess.Popen(command, cwd=tmp_path, env=os.environ | {"HOME": str(tmp_path)}, stdout=log, stderr=log)
-        try:
-            job.env["KEYWARD_BACKUP_S3_ENDPOINT"] = f"http://127.0.0.1:{port}"
-            wait_until(lambda: accepts_connections(port))
+    with seaweedfs(tmp_path / "seaweedfs") as bucket:
+        job.env |= bucket.env
+        check_real_store(s3_regions, job, "bucket")
 
-            def can_store():
-                """The S3 port opens before there are volumes."""
-                with contextlib.suppress(botocore.exceptions.ClientError):
-                    client(job).create_bucket(Bucket="bucket")
-                with contextlib.suppress(botocore.exceptions.ClientError):
-                    return client(job).put_object(Bucket="bucket", Key="probe", Body=b"x")
 
-            wait_until(can_store)
-            check_real_store(s3_regions, job, "bucket")
-        finally:
-            weed.kill()
-            weed.wait()
+@pytest.fixture(params=["imitation", pytest.param("seaweedfs", marks=pytest.mark.integration)])
+def versioned(request, tmp_path):
+    """A bucket with versioning."""
+    if request.param == "seaweedfs":
+        with seaweedfs(tmp_path / "seaweedfs") as bucket:
+            bucket.keep_versions()
+            yield bucket
+    else:
+        with mock_s3() as server:
+            yield Imitation(server, tmp_path / "credentials")
+
+
+class Imitation(Bucket):
+    def __init__(self, server, credentials):
+        super().__init__(f"http://127.0.0.1:{server.server_port}", credentials)
+        self.server = server
+
+    def overwrite_and_delete(self, text):
+        for name in [name for name in self.server.objects if text in name]:
+            self.server.versions[name] += [b"ransom", None]
 
 
 def test_a_bucket_that_demands_encryption(job, store):
@@ -124,18 +119,48 @@ def test_a_bucket_that_demands_encryption(job, store):
     job("run", "--s3-sse=aws:kms", "--s3-sse-key=alias/backups")
 
 
-def test_deleted_and_overwritten_objects_are_read_from_their_versions(s3_regions, job, store):
+def test_deleted_and_overwritten_objects_are_read_from_their_versions(s3_regions, job, versioned):
+    job.env |= versioned.env
     with job.following():
         count = keys_in(job) + 1
         s3_regions.keyward("key", "create")
         wait_until(lambda: keys_in(job) == count)
     for folder in ["/changes/", "/snapshots/"]:
-        for name in [name for name in store.objects if folder in name]:
-            store.versions[name] += [b"ransom", None]
+        versioned.overwrite_and_delete(folder)
         assert "pass --s3-versions" in job.fails("fetch", "--snapshot", "hidden")
         assert keys_in(job, "--s3-versions") == count
     job("verify", "--s3-versions")
     assert "only for commands that read" in job.fails("run", "--s3-versions", status=2)
+
+
+def test_two_histories_are_restored_from_a_bucket_also_after_all_was_deleted(binary, versioned, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site.job.env |= versioned.env
+        site(f"principal create {IAM}:user/dismissed --kind user --out {tmp_path}/dismissed")
+        site(f"snapshot save {tmp_path}/early")
+        with site.job.following():
+            site.enable_rule()
+            site(f"principal disable {IAM}:user/dismissed")
+            blobs = [site.encrypt(site.new_key())]
+        (end,) = site.job.snapshots()
+        site.restore(tmp_path / "early")
+        site.job("run")
+        with site.job.following("--keep-snapshots=1"):
+            site.enable_rule()
+            blobs.append(site.encrypt(site.new_key()))
+
+    def assert_restores(*options):
+        with site.restored(" ".join(["--refuse-losses", *versioned.options, *options]), versioned.url) as (report, app):
+            assert (report["Verdict"], report["HistoriesMerged"]) == ("complete", [end])
+            assert all(decrypts(app, blob) for blob in blobs)
+            assert "is disabled" in app.person("dismissed").fails("key decrypt", stdin=blobs[0], status=None)
+
+    # The delete markers of retention hide nothing that a restore needs.
+    assert len(site.job.snapshots()) == 2
+    assert_restores()
+    versioned.overwrite_and_delete("eu/")
+    assert "pass --s3-versions" in site.job.fails("restore", "--recovery-key", site.recovery_key)
+    assert_restores("--s3-versions")
 
 
 def test_a_check_for_deleted_objects_that_fails_has_not_passed(job, store):
