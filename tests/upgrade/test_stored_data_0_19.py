@@ -41,6 +41,15 @@ def test_the_store_restores_both_histories(node):
     assert_restores_all_histories(node, KEYS)
 
 
+def test_the_job_continues_the_store_before_finalizing(node):
+    node.start()
+    job = follow(node)
+    encrypt_with_new_key(node, "continued")
+    job.stop()
+    node.stop()
+    assert_restores_all_histories(node, [*KEYS, "continued"])
+
+
 def test_the_job_continues_the_store_and_reports_the_first_history(node):
     node.start()
     node("cluster", "upgrade", "finalize", "--yes")
