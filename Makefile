@@ -222,8 +222,8 @@ bench-pods: build $(VENV)/ready ## Measure what 10,000 web identity sessions in 
 bench-console: build $(VENV)/long-ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
 	$(PYTHON) benches/console.py target/release/keyward
 
-bench-restore: build $(VENV)/long-ready ## Measure restores of 10,000 and 100,000 keys; fails if they grow faster than the keys
-	$(PYTHON) benches/restore.py target/release/keyward
+bench-restore: build $(VENV)/long-ready target/programs/ready ## Measure restores of 100,000 keys against fewer keys and 0.19.0, and --s3-versions; fails if a target is missed
+	$(PYTHON) benches/restore.py target/release/keyward --baseline $$(tests/upgrade/build-release.sh 76fa964 release)/keyward
 
 bench-follow: build $(VENV)/long-ready ## Measure what the backup rule costs, with up to 100,000 keys; fails if a target is missed
 	$(PYTHON) benches/follow.py target/release/keyward

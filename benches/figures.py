@@ -42,6 +42,9 @@ users. Each link leads to the measured values, and `make bench` writes both page
 
 A target is an upper limit, unless it says otherwise. One with "median" judges only the median of the
 [rounds](performance.md#how-the-figures-are-measured). A target is *undecided* if it lies within the interval by which it is judged.
+
+The table has only targets with a recorded run. `make bench-restore` also demands that a restore of 100,000 keys takes no more CPU time
+than with 0.19.0, and that one from SeaweedFS takes at most twice as long with `--s3-versions` as without.
 """
 
 
