@@ -276,6 +276,9 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     for check in ["backup status", "region history --check", "diagnose"]:
         result = region.admin.run(check, status=1)
         assert "lacks keys or revocations" in result.stdout + result.stderr
+    (end,) = (snapshot["Name"] for snapshot in job("list")["Snapshots"] if snapshot["Kept"])
+    assert end in job.call("backup", "verify").stderr
+    assert job("rehearse", "--config", survivor.config)["HistoriesMerged"] == [end]
 
     assert "still lacks keys or revocations" in region.admin.run(f"backup adopt {job.store}").stderr
     job("run")

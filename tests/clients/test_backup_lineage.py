@@ -6,7 +6,8 @@ import shutil
 
 from backup_support import shifted_clock
 from follow_support import decrypts, protected
-from support import REGION, wait_until
+from history_support import Site
+from support import REGION, Regions, wait_until
 from test_access_commands import IAM
 from test_backup_histories import encrypt_with_new_key, operator_of, plan
 from test_wrong_clocks import until_ahead
@@ -60,6 +61,55 @@ def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(bi
     assert (restored["Keys"], restored["HistoriesNotMerged"]) == (1, []) and key not in restored["KeysLost"]
 
 
+def test_a_loss_while_secrets_are_replaced_names_a_snapshot_that_restores(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        _, blob = encrypt_with_new_key(site)
+        last, authority = os.path.basename(site.job("run")["Snapshot"]), site("cluster ca")
+        site.run("secrets replace --yes", status=None)
+        wait_until(lambda: site("cluster ca") != authority)
+        site.job("run", "--keep-snapshots=1")
+    assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
+    with site.restored(f"--snapshot-name {last}") as (_, app):
+        assert decrypts(app, blob)
+
+
+def test_two_restored_regions_work_after_the_command_that_the_restore_names(binary, tmp_path):
+    with Regions(binary) as regions:
+        here, there = sites = [Site(regions, name) for name in regions.names]
+        key = here.multi_region_key(there)
+        blob = there(f"key encrypt {key}", stdin="secret")["CiphertextBlob"]
+        for site in sites:
+            site(f"snapshot save {tmp_path}/{site.region}")
+        for site in sites:
+            site.lose_data()
+        for site in sites:
+            restored = site.run(f"snapshot restore {tmp_path}/{site.region} --config {site.node}/keyward.toml")
+            assert "were restored too, run `keyward region admit`" in restored.stdout
+        for site in sites:
+            site.start_again()
+        for site in sites:
+            site("region admit")
+        wait_until(lambda: all(decrypts(site, blob) for site in sites))
+
+
+def test_two_jobs_that_each_keep_one_snapshot_leave_it_intact(binary, tmp_path):
+    options = ["--every=1s", "--keep-snapshots=1"]
+    with protected(binary, tmp_path) as site, site.job.following(*options):
+        logs, blobs = [site.job.log], []
+        with site.job.following(*options):
+            logs.append(site.job.log)
+
+            def both_have_run_often():
+                blobs.append(site.encrypt(site.new_key()))
+                return all(log.read_text().count('"Problems"') >= 5 for log in logs)
+
+            wait_until(both_have_run_often)
+            site.until_stored()
+    assert {it["Status"] for it in site.job("verify")["Snapshots"]} == {"intact"}
+    with site.restored("--refuse-losses") as (_, app):
+        assert all(decrypts(app, blob) for blob in blobs)
+
+
 def test_a_kept_snapshot_stays_intact_while_retention_deletes_those_after_it(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         with site.job.following():
@@ -94,13 +144,15 @@ def test_a_strict_search_passes_for_the_time_since_a_restore(binary, tmp_path):
         site.job("run")
     with site.restored() as (_, app):
         operator = operator_of(app)
+        operator(f"policy attach KeywardAuditor {app.user}")
         assert "former member" in operator.run("audit query --strict", status=1).stderr
+        app.run("audit events --strict", status=1)
 
-        def passes():
+        def passes(person, command):
             since = datetime.datetime.now(datetime.UTC).isoformat()
-            return operator.run(f"audit query --strict --since {since}", status=None).returncode == 0
+            return person.run(f"audit {command} --strict --since {since}", status=None).returncode == 0
 
-        wait_until(passes)
+        wait_until(lambda: passes(operator, "query") and passes(app, "events"))
 
 
 def test_an_invitation_right_after_a_restore_admits_its_machine(binary, tmp_path):

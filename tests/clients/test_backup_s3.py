@@ -202,6 +202,16 @@ def test_a_bucket_that_forbids_replacing_objects(s3_regions, job, store):
     assert len([name for name in store.objects if "/manifests/0" in name]) == 9
 
 
+def test_archived_objects_of_earlier_runs_do_not_stop_retention(job, store):
+    for _ in range(2):
+        job("run")
+    earlier = {name for name in store.objects if "/snapshots/" in name or "/audit/" in name}
+    job("run")
+    store.archived = earlier
+    report = job("run", "--keep-snapshots=1", "--keep-audit-days=1")
+    assert report["Problems"] == [] and len(job.snapshots()) == 1
+
+
 def test_a_store_that_rejects_conditions_with_status_400(job, store):
     store.has_conditions, store.no_conditions = False, error(400, "NotImplemented")
     job("run")
