@@ -1,7 +1,7 @@
 //! Issuers that sign tokens for all their customers. As in AWS, a new trust policy for one of them
 //! must test the claim that tells the customers apart. Stored policies keep their meaning.
 
-use crate::condition::{Condition, Test};
+use crate::condition::{Condition, SetQualifier, Test};
 use crate::pattern::{Pattern, Piece};
 use crate::{ConditionKey, Policy};
 
@@ -40,7 +40,9 @@ impl Policy {
                     })
                 };
                 let of_owners = OWNER_CLAIMS.iter().find(|(known, _)| *known == issuer);
-                let is_limited = tests(shared.1, admits_strangers)
+                let is_open =
+                    if issuer == GITHUB { admits_strangers_of_github } else { admits_strangers };
+                let is_limited = tests(shared.1, is_open)
                     || (tests(shared.1, has_only_wildcards)
                         && of_owners.is_some_and(|(_, claims)| tests(claims, admits_strangers)));
                 (!is_limited).then_some(shared)
@@ -73,9 +75,31 @@ fn has_only_wildcards(pattern: &Pattern) -> bool {
     !pattern.rest.is_empty() && pattern.pieces().all(|one| matches!(one, Piece::AnyCharacter))
 }
 
+const GITHUB: &str = "token.actions.githubusercontent.com";
+
+/// Each customer of GitHub can choose the claims of which its subjects are made, each as `NAME:VALUE`.
+fn admits_strangers_of_github(pattern: &Pattern) -> bool {
+    const OF_OWNER: &str = "repo repository repository_id repository_owner repository_owner_id job_workflow_ref workflow_ref";
+    let literals = pattern.first.iter().map_while(|piece| match piece {
+        Piece::Literal(text) => Some(text.to_lowercase()),
+        Piece::AnyCharacter | Piece::Variable { .. } => None,
+    });
+    let fixed: String = literals.collect();
+    let words = Vec::from_iter(fixed.split(':'));
+    let names_owner = |pair: &[&str]| {
+        OF_OWNER.split(' ').any(|claim| claim == pair[0]) && pair[1].contains(char::is_alphanumeric)
+    };
+    let has_claims = words.len() > 1 || fixed == "pull_request";
+    admits_strangers(pattern) || (has_claims && !words.windows(2).any(names_owner))
+}
+
 /// Returns whether a condition lists values for a key, none of which is open.
 fn limits(condition: &Condition, key: &str, is_open: fn(&Pattern) -> bool) -> bool {
+    let passes_without =
+        condition.if_exists || condition.qualifier == Some(SetQualifier::ForAllValues);
+    let is_in_every_token = key.ends_with(":sub") || key.ends_with(":aud");
     !condition.is_negated
+        && (is_in_every_token || !passes_without)
         && matches!(&condition.key, ConditionKey::Other(name) if name.eq_ignore_ascii_case(key))
         && matches!(&condition.test, Test::String(patterns) if !patterns.iter().any(is_open))
 }

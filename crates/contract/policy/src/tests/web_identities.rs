@@ -365,6 +365,16 @@ fn each_allow_for_a_shared_issuer_must_limit_its_claim() {
         assert_eq!(reason("gitlab.example", &[&open]), None);
     }
     for condition in [
+        r#""StringEqualsIfExists":{"ISSUER:job_workflow_ref":"shop/a"}"#,
+        r#""ForAllValues:StringEquals":{"ISSUER:job_workflow_ref":"shop/a"}"#,
+        r#""StringLike":{"ISSUER:sub":"repo:*"},"StringEqualsIfExists":{"ISSUER:repository_id":"1"}"#,
+        r#""StringLike":{"ISSUER:sub":"repository_visibility:private:*"}"#,
+        r#""StringEquals":{"ISSUER:sub":"environment:production"}"#,
+    ] {
+        assert!(reason(GITHUB, &[&allow(condition)]).is_some(), "{condition}");
+    }
+    for condition in [
+        r#""StringLike":{"ISSUER:sub":"environment:production:repository_owner:shop:*"}"#,
         r#""ForAllValues:StringLike":{"ISSUER:SUB":"repo:shop/*"}"#,
         r#""StringLike":{"ISSUER:job_workflow_ref":"shop/*"}"#,
         r#""StringLike":{"ISSUER:sub":"repo:*","ISSUER:repository_owner_id":"4711"}"#,
