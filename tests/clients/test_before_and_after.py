@@ -8,6 +8,7 @@ from support import ACCOUNT, REGION, Regions
 
 IAM = f"arn:aws:iam::{ACCOUNT}"
 GUARDED = "AssumeRole CreateGrant RevokeGrant UpdateAlias DisableKey TagResource PutRolePolicy SetQuota"
+GUARDED += " ApplyQuotaProfile RetireGrant ScheduleKeyDeletion AttachGroupPolicy"
 
 
 @pytest.fixture(scope="module")
@@ -64,6 +65,45 @@ def test_a_grant_is_shown_when_it_is_made_and_when_it_is_revoked(site):
     assert changes(site, site.admin.asks(revoke)) == {"grant": (f"{site.admin.arn} may call Decrypt", None)}
 
 
+def test_a_new_grant_voids_a_deletion_and_its_token_stands_for_it(site):
+    key = site.admin("key create")["Arn"]
+    deletion = site.admin.asks(f"key schedule-deletion {key}")
+    grant = approved(site, site.admin, f"grant create {key} {site.admin.arn} Decrypt RetireGrant")
+    assert status(site, deletion) == "Void"
+    before, after = changes(site, site.admin.asks(f"grant retire --token {grant['GrantToken']}"))["grant"]
+    assert site.admin.arn in before and after is None
+
+
+def test_a_tag_is_shown_with_its_present_value(site):
+    key = site.admin("key create --tag env=test --tag team=a")["Arn"]
+    request = site.admin.asks(f"key tag {key} env=prod")
+    assert changes(site, request) == {"tag env": ("test", "prod")}
+    approved(site, site.admin, f"key tag {key} team=b")
+    assert status(site, request) == "Pending"
+    approved(site, site.admin, f"key tag {key} env=restricted")
+    assert status(site, request) == "Void"
+    [record] = site.records("TagResource", '"replaced"', "restricted")
+    assert record["additionalEventData"]["keyward"]["replaced"] == {"tag env": "test"}
+
+
+def test_a_new_member_voids_the_requests_for_a_group_and_waiting_ones_come_first(site):
+    site.admin("group create team")
+    site.admin("user create joiner")
+    request = site.admin.asks("policy attach KeywardAuditor group/team")
+    site.admin("user create bystander")
+    assert status(site, request) == "Pending"
+    site.admin("group add-user team joiner")
+    assert status(site, request) == "Void"
+    site.admin.asks("policy attach KeywardKeyUser group/team")
+    waits = [it["Status"] == "Pending" for it in site.second("approval list")["Approvals"]]
+    assert waits == sorted(waits, reverse=True) and len(set(waits)) == 2
+
+
+def test_a_new_credential_shows_what_its_holder_may_do(site):
+    request = site.asks(f"access-key create {site.admin.arn}")
+    assert any(what.endswith("/AdministratorAccess") for what in changes(site, request))
+
+
 def test_a_change_of_the_trust_policy_voids_the_requests_for_a_role(site):
     site.admin("role create worker --trust -", stdin=trust(site.admin.arn))
     wider = policy(allow(["kms:Decrypt", "kms:Encrypt"]), deny("kms:Sign"))
@@ -85,6 +125,14 @@ def test_an_operators_request_shows_the_present_setting(site):
     [(before, after)] = changes(site, site.asks("quota set --each-principal --limit 2000000/day")).values()
     assert "1000000" in before.replace(",", "") and "2000000" in after
     assert changes(site, site.asks("approval off"))["guarded operations"][1] is None
+
+
+def test_a_profile_shows_the_quotas_that_it_replaces(site):
+    request = site.asks("quota profile apply aws-us-east-1")
+    assert changes(site, request) == {"quota profile": (None, "aws-us-east-1")}
+    approved(site, site, "quota profile apply aws-eu-west-1")
+    assert status(site, request) == "Void"
+    assert "all keys" in changes(site, site.asks("cluster invite"))["invitation"][1]
 
 
 def test_under_the_two_person_rule_an_operator_cannot_stand_in_for_the_job(binary, tmp_path):

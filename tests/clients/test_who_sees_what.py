@@ -87,6 +87,8 @@ def plant(world, everybody):
     )
     world.replicated = site.multi_region_key(world.other)
     site(f"alias create alias/replicated {world.replicated}")
+    world.local_alias = f"alias/{uuid.uuid4().hex}"
+    site(f"alias create {world.local_alias} {world.local}")
     for call in kms_changes("local", ACCOUNT, world.local, "kept"):
         admin(*call)
 
@@ -215,3 +217,56 @@ def test_callers_see_only_the_marks_of_the_table(world):
     leaks = [f"{' '.join(it)}: {text}" for it, text in sorted(seen.items()) if it not in allowed]
     assert not leaks, "\n\n".join(["see tests/guards/README.md", *leaks])
     assert allowed <= set(seen), "the search has missed a mark that may be seen"
+
+
+def events(person, name):
+    return [json.loads(line) for line in person.run(f"audit events --output json --event {name}").stdout.splitlines()]
+
+
+def test_a_narrow_link_cannot_tell_the_alias_of_a_local_key_from_a_missing_one(world):
+    narrow, names = world.people["narrow"], [world.local_alias, "alias/absent"]
+    for command in ["key describe {}", "key who-can {} Decrypt", "key encrypt {}"]:
+        errors = [narrow.fails(command.format(it)).replace(it, "") for it in names]
+        assert len({re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}\W", "", it) for it in errors}) == 1, errors
+        assert world.local.split("/")[1] not in errors[0]
+
+
+def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):
+    with Regions(binary) as regions:
+        site, other = Site(regions, REGION), Site(regions, OTHER_REGION)
+        auditors = {}
+        for account in [ACCOUNT, OTHER_ACCOUNT]:
+            site(f"principal create arn:aws:iam::{account}:user/auditor --kind user --out auditor-{account}")
+            site(f"policy attach KeywardAuditor user/auditor --account {account}")
+            auditors[account] = site.person(f"auditor-{account}")
+        arn = f"{OTHER_IAM}:user/remote"
+        other(f"principal create {arn} --kind administrator --out remote")
+
+        def changes(account):
+            found = (it["serviceEventDetails"] for it in events(auditors[account], "SynchronizeIdentity"))
+            return [(it["region"], it["change"]) for it in found if it.get("principalArn") == arn]
+
+        wait_until(lambda: changes(OTHER_ACCOUNT))
+        other(f"principal disable {arn}")
+        wait_until(lambda: (OTHER_REGION, "disabled") in changes(OTHER_ACCOUNT))
+        assert changes(OTHER_ACCOUNT)[0] == (OTHER_REGION, "created") and changes(ACCOUNT) == []
+
+        site(f"quota set --account {OTHER_ACCOUNT} --limit 100000/day")
+        [event] = events(auditors[OTHER_ACCOUNT], "SetQuota")
+        assert "100000" in str(event["requestParameters"]) and events(auditors[ACCOUNT], "SetQuota") == []
+        # Without a service, no record can have a name that Keyward does not know.
+        by_api = Caller(WithCertificate(site, f"auditor-{ACCOUNT}"))
+        assert "has no event" in by_api("keyward", "LookupEvents", {"EventName": "SetQouta"})
+
+
+def test_a_filter_that_was_not_understood_is_an_error_everywhere(world):
+    admin, operator = world.people["admin"], world.site
+    for principal in [f"{IAM}:user/*", f"{IAM}:group/team"]:
+        assert "is no principal" in admin.fails(f"audit events --principal {principal}", status=2)
+    elsewhere = world.local.replace(ACCOUNT, OTHER_ACCOUNT)
+    assert operator.run(f"audit query --event TagResource --key-id {world.local}").stdout
+    assert not operator.run(f"audit query --event TagResource --key-id {elsewhere}").stdout
+    with Console(world.site.regions.binary, admin.env, cwd=world.site.regions.data) as console:
+        for page, query in [("/audit", {"outcom": "denied"}), ("/keys", {"stat": "Disabled"})]:
+            assert "has no filter" in console.client.get(page, status=400, **query).body
+        console.client.post("/audit/export?operation=Decrpyt", status=400)

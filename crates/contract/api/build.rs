@@ -501,7 +501,7 @@ impl Generator {
                     flag("without_lease"),
                     flag("backup"),
                     declared("approval", flag("changes"), "Never")?,
-                    declared("subject", can_be_guarded, "OneStep")?,
+                    declared("subject", can_be_guarded, "Unguarded")?,
                     declared("rehearsal", flag("changes") || flag("backup"), "Served")?,
                     declared("reach", service.name() == "KeyService", "AllLinks")?,
                 )?;

@@ -75,5 +75,17 @@ pub enum Subject {
     BackupRule,
     BackupStore,
     RegionVersion,
-    OneStep,
+    AuditTrail,
+    NewInvitation,
+    Leader,
+    RegionTime,
+    RootShare,
+    FaultRules,
+    QuotaProfile,
+    PeerBundle,
+    Primaries,
+    Admission,
+    Conflicts,
+    /// No rule can guard the RPC. No declaration can say this.
+    Unguarded,
 }

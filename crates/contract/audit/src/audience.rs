@@ -88,8 +88,15 @@ impl Audience {
         }
     }
 
-    /// Writes members of `additionalEventData.keyward`.
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    /// Writes members of `additionalEventData.keyward`. `recipient` is the record's `recipientAccountId`.
+    pub(crate) fn write(&self, out: &mut Vec<u8>, recipient: Option<AccountId>) {
+        // Nearly all records have this form, and each byte of theirs is hashed.
+        if matches!(self.others, Others::None)
+            && self.account.is_some()
+            && self.account == recipient
+        {
+            return out.extend_from_slice(b",\"own\":1");
+        }
         out.extend_from_slice(b",\"concerns\":\"");
         match self.account {
             Some(account) => out.extend_from_slice(&account.text()),
@@ -117,7 +124,8 @@ impl Audience {
             (_, Some(all)) if all == "all" => Others::All,
             _ => Others::None,
         };
-        Some(Self { account: account(data.get("concerns")?), others })
+        let own = || data.get("own").map(|_| &record["recipientAccountId"]);
+        Some(Self { account: account(data.get("concerns").or_else(own)?), others })
     }
 
     /// Returns the audience of a record of any release.
@@ -176,13 +184,14 @@ mod tests {
         for audience in [
             Audience::default(),
             Audience::of(a),
+            Audience::of(b),
             Audience::of(a).with_owners([Some(b), Some(b)]),
             Audience::affecting([b, a, b]),
             Audience { account: Some(b), ..Audience::everybody() },
         ] {
             let mut line = b"{\"additionalEventData\":{\"keyward\":{\"nodeId\":1".to_vec();
-            audience.write(&mut line);
-            line.extend_from_slice(b"}}}");
+            audience.write(&mut line, Some(a));
+            line.extend_from_slice(format!("}}}},\"recipientAccountId\":\"{a}\"}}").as_bytes());
             assert_eq!(Audience::of_record(&serde_json::from_slice(&line).unwrap()), audience);
         }
     }

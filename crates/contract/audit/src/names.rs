@@ -13,7 +13,7 @@ const OWN_EVENTS: &str = "ActivateDomainKey AdoptAuditRecords AnnounceChange App
     DetectBrokenAuditChain EraseNodeData ExportAccessKeys ExportDomainKey ExportKeyMaterial \
     ExportSigningKeys ExportToRecoveryKey FoundRegion ReaddressNodes RecoverOperator RecoverRegion \
     RegisterRoot RemoveAuditSegments RenewDevelopmentCertificate RestoreAuditSegment RestoreRegion \
-    ResumeNode RotateKey SummarizeCalls SynchronizeMultiRegionKey UseApproval";
+    ResumeNode RotateKey SummarizeCalls SynchronizeIdentity SynchronizeMultiRegionKey UseApproval";
 
 /// The errors of AWS's protocols that stand for a reason, and not for a code.
 const ERRORS_OF_REASONS: [&str; 2] = ["RequestTimeout", "PackedPolicyTooLarge"];
@@ -36,7 +36,14 @@ fn is_error(name: &str) -> bool {
 impl Filter {
     /// Fails for a criterion that no record can match.
     pub fn check(&self) -> Result<(), KmsError> {
-        let is_arn = |text: &str| text.starts_with("arn:") && account_in(text).is_some();
+        let is_arn = |text: &str| {
+            let (resource, name) = (text.splitn(6, ':').last(), text.rsplit('/').next());
+            text.starts_with("arn:")
+                && account_in(text).is_some()
+                && resource
+                    .is_some_and(|it| !it.starts_with("group/") && !it.starts_with("policy/"))
+                && name.is_some_and(|it| !it.contains(['*', '?']))
+        };
         if let Some(text) = self.principal.as_deref().filter(|text| !is_arn(text)) {
             return Err(KmsError::validation(format!(
                 "'{text:.200}' is no principal: pass a whole ARN, such as arn:aws:iam::111122223333:user/dev"

@@ -304,7 +304,10 @@ impl FilterFields<'_> {
         // A key id matches every ARN that ends with the id.
         let identifies = |text: &str| match (text.rsplit_once(":key/"), key.rsplit_once(":key/")) {
             (Some((_, id)), None) => id == key,
-            (None, Some((_, id))) => id == text,
+            // The resources say which account's key that is.
+            (None, Some((_, id))) => {
+                id == text && !self.resources.iter().any(|it| it.arn.ends_with(id))
+            }
             (Some(_), Some(_)) | (None, None) => text == key,
         };
         let parameters = self.request_parameters.iter().flat_map(|parameters| {

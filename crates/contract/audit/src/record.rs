@@ -103,6 +103,8 @@ pub struct Record<'a> {
     pub audience: &'a Audience,
     /// What a change has replaced, by its name.
     pub replaced: Option<&'a BTreeMap<String, String>>,
+    /// Where the node's state stood after a change. A state that includes this place has the change.
+    pub place: Option<&'a str>,
 }
 
 impl<'a> Record<'a> {
@@ -135,6 +137,7 @@ impl<'a> Record<'a> {
             failure: None,
             audience: &OPERATORS,
             replaced: None,
+            place: None,
         }
     }
 
@@ -170,10 +173,15 @@ impl<'a> Record<'a> {
     /// `segment::frame`).
     pub(crate) fn write(&self, out: &mut Vec<u8>) {
         // Data for which CloudTrail has no field.
+        let mut recipient = None;
         if let UserIdentity::Principal(actor) = self.identity {
             out.extend_from_slice(&actor.serial);
+            recipient = Some(actor.principal.account());
         }
-        self.audience.write(out);
+        self.audience.write(out, recipient);
+        if let Some(place) = self.place {
+            json::member(out, "place", place);
+        }
         if let Some(failure) = self.failure {
             let flag = |is_set| if is_set { Value::Bool(true) } else { Value::Absent };
             let waits = flag(failure.reason() == Reason::ApprovalPending);

@@ -184,9 +184,22 @@ impl Audit {
     /// Records something that Keyward did without a call. If the trail cannot take the record now,
     /// it waits in memory.
     pub(crate) fn event(&self, name: &str, now: Timestamp, key_arn: &str, details: &[Pair<'_>]) {
-        let (Some(trail), audience) = (&self.trail, &owner_of(key_arn)) else { return };
+        self.event_for((&owner_of(key_arn), None), name, now, key_arn, details);
+    }
+
+    /// Like [`Self::event`], for these readers. The state at `place` has the change.
+    pub(crate) fn event_for(
+        &self,
+        (audience, place): (&Audience, Option<&str>),
+        name: &str,
+        now: Timestamp,
+        key_arn: &str,
+        details: &[Pair<'_>],
+    ) {
+        let Some(trail) = &self.trail else { return };
         if let Err(error) = trail.append_or_defer(&Record {
             audience,
+            place,
             ..self.event_record(name, now, &[key_arn], details)
         }) {
             tracing::error!(%error, name, "failed to write an audit record of an event");

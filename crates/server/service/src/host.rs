@@ -201,7 +201,9 @@ impl<E: Env> Host<E> {
     ) {
         let (Some(facts), Some(key)) = (&state.region, state.key(&key)) else { return };
         let arn = key_arn(&facts.region, key.account, key.id);
-        self.audit.event(name, self.node.record_time(), &arn, details);
+        let place = self.node.state().place().and_then(|it| it.label());
+        let readers = (&keyward_audit::Audience::of(key.account), place.as_deref());
+        self.audit.event_for(readers, name, self.node.record_time(), &arn, details);
     }
 
     /// Returns the state once this node has applied the call's change.

@@ -71,7 +71,7 @@ pub use cluster::joining::{InvitationBundle, JoinedNode};
 pub use cluster::last_backup::{SinceBackup, StoredBackup};
 pub use cluster::root_needs::{NEEDS_HEADER, parse_needs};
 pub use cluster::roots::{RootStore, StoredRoot};
-pub use cluster::snapshot::{SnapshotJob, snapshot_error};
+pub use cluster::snapshot::{SnapshotJob, snapshot_error, snapshot_of_stopped_node};
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;

@@ -280,6 +280,9 @@ async fn under_lease<E: Env, K: Kind<E>>(
             within(attempt.invocation, pin!(authored(author, handler))).await
         }
         .await;
+        if changes && result.is_ok() {
+            progress.has_changed(&host.node.state());
+        }
         // 12. Lease again. A delayed call must not return what an expired lease has allowed, and the
         // node's quota shares end with its lease. A change is valid anyway: the leader has fenced it.
         // An attempt that another one has overtaken begins again, and finds the receipt.

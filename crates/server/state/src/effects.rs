@@ -3,6 +3,7 @@
 
 mod identities;
 mod keys;
+mod operations;
 mod region;
 
 use std::borrow::Cow;
@@ -46,15 +47,6 @@ fn list(items: impl IntoIterator<Item = impl ToString>) -> Option<String> {
     (!items.is_empty()).then(|| items.join(", "))
 }
 
-fn hex(bytes: &[u8]) -> String {
-    bytes.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
-}
-
-fn from_hex(text: &str) -> Option<Vec<u8>> {
-    let byte = |at| u8::from_str_radix(text.get(at..at + 2)?, 16).ok();
-    (0..text.len()).step_by(2).map(byte).collect()
-}
-
 impl Asked<'_> {
     /// Describes the parameters that are present among `names`.
     fn terms(&self, names: &[&str]) -> Option<String> {
@@ -76,7 +68,7 @@ impl State {
                 return self.effects_in_iam(asked, kind, write);
             }
             (Some(handler), _) => return self.effects_of_action(asked, handler),
-            (None, rpc) => rpc.map_or(Subject::OneStep, |rpc| rpc.subject),
+            (None, rpc) => rpc.map_or(Subject::Unguarded, |rpc| rpc.subject),
         };
         let on_key = |of: keys::OfKey<'a>| match self.asked_key(asked) {
             Some(key) => of(self, asked, key),
@@ -110,7 +102,37 @@ impl State {
             Subject::BackupRule => region::backup_rule(self, asked),
             Subject::BackupStore => region::backup_store(self, asked),
             Subject::RegionVersion => region::version(self, asked),
-            Subject::OneStep => Vec::new(),
+            Subject::AuditTrail => operations::audit_trail(asked),
+            Subject::NewInvitation => operations::invitation(),
+            Subject::Leader => operations::leader(asked),
+            Subject::RegionTime => operations::region_time(self, asked),
+            Subject::RootShare => operations::root_share(asked),
+            Subject::FaultRules => operations::fault_rules(self, asked),
+            Subject::QuotaProfile => operations::quota_profile(self, asked),
+            Subject::PeerBundle => operations::peer_bundle(),
+            Subject::Primaries => operations::primaries(self, asked),
+            Subject::Admission => operations::admission(),
+            Subject::Conflicts => operations::conflicts(self, asked),
+            Subject::Unguarded => Vec::new(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_model::AccountId;
+
+    use super::*;
+
+    #[test]
+    fn each_rpc_that_a_rule_can_guard_has_an_effect() {
+        let key = ("keyId".to_owned(), "11111111-1111-4111-8111-111111111111".to_owned());
+        let parameters = &[key, ("arn".to_owned(), "arn:aws:iam::111122223333:user/a".to_owned())];
+        let state = State::default();
+        for rpc in RPCS.iter().filter(|rpc| rpc.subject != Subject::Unguarded) {
+            let (operation, account) = (rpc.name, AccountId::NONE);
+            let asked = Asked { operation, parameters, account, is_of_operator: true };
+            assert!(!state.effects(&asked).is_empty(), "{operation}");
         }
     }
 }

@@ -30,6 +30,11 @@ impl<V> NamedRows<V> {
         self.hashed.contains_key(name)
     }
 
+    /// Returns whether `other` is an unchanged copy. Equal rows need not be one.
+    pub(crate) fn ptr_eq(&self, other: &Self) -> bool {
+        self.ordered.ptr_eq(&other.ordered)
+    }
+
     pub(crate) fn size(&self) -> usize {
         self.ordered.size()
     }

@@ -158,12 +158,14 @@ impl fmt::Display for Failure {
 
 /// Returns the next step after a denial that has an approval id or a request id.
 fn denial_hint(error: &DetailedError) -> Option<String> {
-    let approval = error.subject().filter(|_| matches!(error.reason(), Reason::ApprovalPending | Reason::ApprovalDenied)).map(|id| {
-        format!(
-            "`keyward approval list` shows the request. If it is pending, ask a second person to \
-             run `keyward approval approve {id}`, and then repeat this command. \
-             `keyward approval justify {id} TEXT` tells them why"
-        )
+    let approval = error.subject().and_then(|id| match error.reason() {
+        Reason::ApprovalPending => Some(format!(
+            "ask a second person to run `keyward approval approve {id}`, and then repeat this command. \
+             `keyward approval list` shows the request, and `keyward approval justify {id} TEXT` tells \
+             them why"
+        )),
+        Reason::ApprovalDenied => Some("repeating this command asks again".to_owned()),
+        _ => None,
     });
     approval.or_else(|| {
         Some(format!("`keyward explain {}` shows why, to an operator or auditor", error.subject()?))

@@ -301,7 +301,9 @@ impl Printer {
 fn print_row(line: &str) {
     let record: Value = serde_json::from_str(line).unwrap_or_default();
     let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str).unwrap_or("-");
+    let waits = record["additionalEventData"]["keyward"]["waitsForApproval"] == true;
     let outcome = match record.get("errorCode").and_then(Value::as_str) {
+        Some(_) if waits && record.get("errorMessage").is_none() => "waits for approval".to_owned(),
         Some(code) => format!("{code}: {}", text("/errorMessage")),
         None => "ok".to_owned(),
     };

@@ -67,6 +67,16 @@ impl Visit {
         self.query.get(name).map(str::trim).filter(|value| !value.is_empty())
     }
 
+    /// Fails if the address has another parameter than these, which may be a mistyped filter.
+    pub fn check_filters(&self, known: &[&str]) -> Result<(), Problem> {
+        let mut names = self.query.0.iter().map(|(name, _)| name.as_str());
+        match names.find(|name| !name.starts_with('_') && !known.contains(name)) {
+            Some(name) => Err(Problem::invalid(format!("This page has no filter '{name:.80}'."))
+                .next(format!("It takes {}.", known.join(", ")))),
+            None => Ok(()),
+        }
+    }
+
     /// Returns a field of the form as it was sent, or an empty text. Browsers send a line break as
     /// CR LF.
     pub fn field(&self, name: &str) -> &str {

@@ -60,10 +60,23 @@ const MEMBERS: &[(&str, &[Reader])] = &[
     ("additionalEventData/keyward/replaced", &[Main]),
 ];
 
+/// Further members that the accounts see which an event of this name affects.
+const OF_EVENTS: &[(&str, &str)] = &[
+    ("SetServiceScope", "requestParameters/principal"),
+    ("SetQuota", "requestParameters"),
+    ("DeleteQuota", "requestParameters"),
+    ("SetBudget", "requestParameters"),
+    ("SetBackupRule", "requestParameters"),
+    ("PruneAuditTrail", "requestParameters"),
+    ("SynchronizeIdentity", "serviceEventDetails"),
+];
+
 /// Returns the members of an event that are declared for a reader.
 pub(super) fn view(event: &Json, account: AccountId, reader: Reader) -> Json {
     let mut shown = serde_json::json!({"requestParameters": null, "responseElements": null});
-    for (path, _) in MEMBERS.iter().filter(|(_, readers)| readers.contains(&reader)) {
+    let of_all = MEMBERS.iter().filter(|(_, readers)| readers.contains(&reader)).map(|it| it.0);
+    let of_event = OF_EVENTS.iter().filter(|it| reader == Affected && event["eventName"] == it.0);
+    for path in of_all.chain(of_event.map(|it| it.1)) {
         if let Some(value) = path.split('/').try_fold(event, |at, name| at.get(name)) {
             *path.split('/').fold(&mut shown, |at, name| &mut at[name]) = value.clone();
         }

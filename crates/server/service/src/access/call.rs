@@ -172,8 +172,7 @@ impl Caller {
 pub struct CallRequest {
     request: Request,
     pub(crate) decisions: Decisions,
-    /// Whether the policies have allowed the call on all its keys.
-    pub(crate) is_authorized: std::sync::atomic::AtomicBool,
+    pub(crate) standing: StandingCell,
     /// The key that the call has proposed to create, or whose alias it has proposed to delete. The
     /// request does not lead to it afterwards.
     pub(crate) unnamed_key: OnceLock<KeyId>,
@@ -233,7 +232,7 @@ impl Call {
                 chosen_material: ChosenMaterial::take(&mut request),
                 request,
                 decisions: Decisions::default(),
-                is_authorized: false.into(),
+                standing: StandingCell::default(),
                 unnamed_key: OnceLock::new(),
                 key_store: OnceLock::new(),
                 retry_of: OnceLock::new(),
@@ -259,4 +258,28 @@ pub struct OperatorCall<C = Arc<Caller>> {
     /// Identifies the credential that the call issues or changes, as a member of its record's `responseElements`.
     pub(crate) issued: Arc<parking_lot::Mutex<Option<(&'static str, String)>>>,
     pub(crate) deadline: Duration,
+}
+
+/// What the pipeline has decided about a call of KMS. From it follows who reads its record.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Standing {
+    Unknown,
+    /// Its caller is no operator, and it is not allowed to use a key of another account.
+    InOwnAccount,
+    /// The policies have allowed it, also on a key of another account.
+    AcrossAccounts,
+}
+
+#[derive(Debug, Default)]
+pub(crate) struct StandingCell(std::sync::atomic::AtomicU8);
+
+impl StandingCell {
+    pub(crate) fn set(&self, standing: Standing) {
+        self.0.store(standing as u8, std::sync::atomic::Ordering::Relaxed);
+    }
+
+    pub(crate) fn get(&self) -> Standing {
+        let all = [Standing::Unknown, Standing::InOwnAccount, Standing::AcrossAccounts];
+        all[usize::from(self.0.load(std::sync::atomic::Ordering::Relaxed))]
+    }
 }

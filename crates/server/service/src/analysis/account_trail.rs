@@ -6,7 +6,7 @@ use keyward_api::actions::parameters as p;
 use keyward_api::responses::{EventPage, TrailStep};
 use keyward_audit::{Filter, Order, TokenFilter};
 use keyward_env::Env;
-use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
+use keyward_model::{EntityKind, ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_state::RegionVersion;
 use keyward_usage::{Gap, GapKind, time_text};
 
@@ -26,7 +26,7 @@ impl<E: Env> Analyses<E> {
         filter.check()?;
         filter.require(ctx.state.version())?;
         let period = (filter.since, filter.until);
-        let token = filter.token.clone();
+        let (token, is_known) = (filter.token.clone(), filter.check_unmatched());
         let request = TrailRequest::Events(Box::new((ctx.account, filter, token)));
         let (node, found) = self.ask_node(ctx, trails, request).await?;
         let page = match found {
@@ -36,6 +36,11 @@ impl<E: Env> Analyses<E> {
         let is_whole = page.as_ref().is_some_and(|page| page.damage.is_empty());
         let ((nodes, not_covered), page) =
             (self.coverage(ctx, node, is_whole, period), page.unwrap_or_default());
+        // Only a service can put a name into a record that Keyward does not know.
+        let has_services = || ctx.state.principals().any(|it| it.arn.kind() == EntityKind::Service);
+        if is_known.is_err() && page.records.is_empty() && !has_services() {
+            is_known?;
+        }
         let events = page.records.into_iter().map(|record| record.line).collect();
         let marker = page
             .remaining

@@ -3,7 +3,7 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use keyward_env::Env;
+use keyward_env::{Entropy, Env};
 use keyward_hsm::{FileSealer, Hsm, SealedToken};
 use keyward_model::{KmsError, NodeId, Timestamp};
 use keyward_raft::StatePosition;
@@ -13,7 +13,7 @@ use rcgen::{CertificateParams, KeyPair, SigningKey};
 
 use super::Cluster;
 use super::recovery_key::Recipient;
-use crate::certificates::authority::RegionAuthority;
+use crate::certificates::authority::{RegionAuthority, open_authority};
 use crate::errors::{hsm_error, internal_error, not_initialized};
 
 /// What a file needs besides its rows, which are read later.
@@ -44,7 +44,7 @@ impl<E: Env> Cluster<E> {
         let authority = self.certificates.authority(state).await?;
         Ok(Sealing {
             sealer,
-            signer: self.snapshot_signer(state, &authority)?,
+            signer: SnapshotSigner::new(state, &authority, &*self.host.entropy, self.host.now())?,
             recipient: self.recovery_recipient(state, &authority).await?,
             node: self.host.node.id(),
             taken: self.host.now(),
@@ -53,12 +53,15 @@ impl<E: Env> Cluster<E> {
             hsm: Arc::clone(&self.host.hsm),
         })
     }
+}
 
-    fn snapshot_signer(
-        &self,
+impl SnapshotSigner {
+    fn new(
         state: &State,
         authority: &RegionAuthority,
-    ) -> Result<SnapshotSigner, KmsError> {
+        entropy: &dyn Entropy,
+        now: Timestamp,
+    ) -> Result<Self, KmsError> {
         let failed = |what: &dyn std::fmt::Display| {
             internal_error("failed to create a key that signs the snapshot", what)
         };
@@ -66,16 +69,13 @@ impl<E: Env> Cluster<E> {
         let key = KeyPair::generate().map_err(|e| failed(&e))?;
         let request =
             CertificateParams::default().serialize_request(&key).map_err(|e| failed(&e))?;
-        let (region, id) = (&facts.region, facts.region_id);
         let issued = authority
-            .issue_snapshot(request.der(), region, id, &*self.host.entropy, self.host.now())
+            .issue_snapshot(request.der(), &facts.region, facts.region_id, entropy, now)
             .map_err(|e| failed(&e))?;
         let authority = authority.certificate().to_vec();
-        Ok(SnapshotSigner { key, certificate: issued.certificate, authority })
+        Ok(Self { key, certificate: issued.certificate, authority })
     }
-}
 
-impl SnapshotSigner {
     pub fn finish<W: Write>(&self, writer: Writer<W>) -> Result<(W, WriteSummary), SnapshotError> {
         writer
             .finish(&self.certificate, &|message| self.key.sign(message).map_err(io::Error::other))
@@ -83,6 +83,28 @@ impl SnapshotSigner {
 }
 
 impl Sealing {
+    /// Returns the keys for the rows of a stopped node. Only roots open such a file.
+    pub fn of_stopped_node(
+        hsm: &Arc<Hsm>,
+        state: &State,
+        entropy: &dyn Entropy,
+    ) -> Result<Self, KmsError> {
+        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
+        let (sealer, file_key) =
+            hsm.generate_file_key(facts.active_domain_key).map_err(|e| hsm_error(&e))?;
+        let taken = Timestamp(state.date().0 - state.clock_offset_ms);
+        Ok(Self {
+            sealer,
+            signer: SnapshotSigner::new(state, &open_authority(hsm, facts)?, entropy, taken)?,
+            recipient: None,
+            node: NodeId::default(),
+            taken,
+            file_key,
+            recovery_key: state.recovery_key.clone(),
+            hsm: Arc::clone(hsm),
+        })
+    }
+
     /// Returns the summary of the rows, unless a restore would reject their file.
     pub fn check(&self, summary: Option<RegionSummary>) -> Result<RegionSummary, SnapshotError> {
         let why = match summary {

@@ -6,7 +6,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_env::Env;
+use keyward_env::{Entropy, Env};
+use keyward_hsm::Hsm;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::{Node, StatePosition};
 use keyward_snapshot::{
@@ -110,6 +111,20 @@ impl<E: Env> SnapshotJob<E> {
         drop(node);
         reading.await?
     }
+}
+
+/// Writes a snapshot of the rows of a stopped node. `hsm` has the active domain key of their `state`.
+///
+/// # Errors
+/// Fails if the Region's authority does not open, or if `out` or the store fails.
+pub fn snapshot_of_stopped_node(
+    (rows, position, state): (&dyn StoreSnapshot, &StatePosition, &State),
+    (hsm, entropy): (&Arc<Hsm>, &dyn Entropy),
+    out: &mut dyn Write,
+) -> Result<(), SnapshotError> {
+    let sealing = Sealing::of_stopped_node(hsm, state, entropy)
+        .map_err(|error| SnapshotError::Rows(error.message.to_string()))?;
+    write_snapshot(rows, position, (state, Vec::new()), sealing, out).map(drop)
 }
 
 fn write_snapshot(

@@ -45,7 +45,7 @@ type Parameters = Vec<(String, String)>;
 /// A call that needs a second person, as the approver sees it.
 pub(crate) struct GuardedCall {
     operation: &'static str,
-    parameters: Parameters,
+    pub(crate) parameters: Parameters,
     /// The hash of the whole request. Before Region version 5, the parameters stand for it.
     digest: Option<[u8; 32]>,
     /// The hash of the secrets that `digest` leaves out.
@@ -156,7 +156,13 @@ fn names(state: &State, name: &str, declared: &[Needs]) -> bool {
 }
 
 /// Returns the parameters of an operation, as approvers see them.
-pub(crate) fn parameters_of(request: &Request, key: Option<&KeyArn>) -> Parameters {
+pub(crate) fn parameters_of(
+    request: &Request,
+    key: Option<&KeyArn>,
+    version: RegionVersion,
+) -> Parameters {
+    // Earlier binaries compare these texts.
+    let is_json = version >= RegionVersion::VOID_REQUESTS;
     let mut parameters: Parameters =
         key.iter().map(|key| ("keyArn".to_owned(), key.as_str().to_owned())).collect();
     request.visit(&mut |member, value| {
@@ -174,6 +180,13 @@ pub(crate) fn parameters_of(request: &Request, key: Option<&KeyArn>) -> Paramete
             Member::Flag(true) => "true".to_owned(),
             Member::Date(time) => date(time).unwrap_or_default(),
             Member::Map(map) => format!("{map:?}"),
+            Member::Texts(texts) if is_json && member.name == "tagKeys" => {
+                serde_json::json!(texts).to_string()
+            }
+            Member::Tags(tags) if is_json => {
+                let pairs = tags.iter().map(|tag| (tag.tag_key.clone(), tag.tag_value.as_str()));
+                serde_json::Value::from_iter(pairs).to_string()
+            }
             Member::Texts(texts) => format!("{texts:?}"),
             Member::Tags(tags) => format!("{tags:?}"),
             Member::Constraints(constraints) => {
@@ -201,7 +214,7 @@ impl GuardedCall {
         {
             return None;
         }
-        let parameters = parameters_of(request, key);
+        let parameters = parameters_of(request, key, state.version());
         let digest = has_digests(state).then(|| request_digest::of_operation(request, key));
         let secrets = request_digest::of_secrets(request)
             .filter(|_| state.version() >= RegionVersion::APPROVED_SECRETS);
@@ -558,38 +571,46 @@ impl<'a> ActionContext<'a> {
         let visible = self
             .open_approvals()
             .filter(|one| self.may_decide(one) || one.requester == identity.reference());
-        let (approvals, marker) =
-            self.page(visible.map(|one| (format!("{}{}", one.expires.0, one.id), one)), |one| {
-                let (status, by) = match &one.status {
-                    ApprovalStatus::Pending => ("Pending", None),
-                    ApprovalStatus::Approved(by) | ApprovalStatus::ApprovedWithHolderKey(by) => {
-                        ("Approved", Some(by))
-                    }
-                    ApprovalStatus::Denied(by) => ("Denied", Some(by)),
-                    ApprovalStatus::Void(_) => ("Void", None),
-                };
-                let mut parameters: BTreeMap<_, _> = one.parameters.iter().cloned().collect();
-                if one.source != one.requester.arn {
-                    parameters.insert("sessionOf".to_owned(), one.source.to_string());
+        // Decided requests must not push those that wait to a later page.
+        let order = |one: &Approval| {
+            format!(
+                "{}{}{}",
+                u8::from(one.status != ApprovalStatus::Pending),
+                one.expires.0,
+                one.id
+            )
+        };
+        let (approvals, marker) = self.page(visible.map(|one| (order(one), one)), |one| {
+            let (status, by) = match &one.status {
+                ApprovalStatus::Pending => ("Pending", None),
+                ApprovalStatus::Approved(by) | ApprovalStatus::ApprovedWithHolderKey(by) => {
+                    ("Approved", Some(by))
                 }
-                OpenRequest {
-                    approval_id: one.id.clone(),
-                    requester: one.requester.arn.to_string(),
-                    holders: Some(one.holders.iter().map(ToString::to_string).collect()),
-                    operation: one.operation.clone(),
-                    parameters,
-                    status: status.to_owned(),
-                    reason: Some(one.reason.clone()).filter(|reason| !reason.is_empty()),
-                    decided_by: by.map(ToString::to_string),
-                    expiration: date(one.expires),
-                    can_review: self.reviews(one),
-                    present_policy: self.present_policy(one),
-                    void_because: match one.status {
-                        ApprovalStatus::Void(cause) => Some(cause.text().to_owned()),
-                        _ => None,
-                    },
-                }
-            })?;
+                ApprovalStatus::Denied(by) => ("Denied", Some(by)),
+                ApprovalStatus::Void(_) => ("Void", None),
+            };
+            let mut parameters: BTreeMap<_, _> = one.parameters.iter().cloned().collect();
+            if one.source != one.requester.arn {
+                parameters.insert("sessionOf".to_owned(), one.source.to_string());
+            }
+            OpenRequest {
+                approval_id: one.id.clone(),
+                requester: one.requester.arn.to_string(),
+                holders: Some(one.holders.iter().map(ToString::to_string).collect()),
+                operation: one.operation.clone(),
+                parameters,
+                status: status.to_owned(),
+                reason: Some(one.reason.clone()).filter(|reason| !reason.is_empty()),
+                decided_by: by.map(ToString::to_string),
+                expiration: date(one.expires),
+                can_review: self.reviews(one),
+                present_policy: self.present_policy(one),
+                void_because: match one.status {
+                    ApprovalStatus::Void(cause) => Some(cause.text().to_owned()),
+                    _ => None,
+                },
+            }
+        })?;
         let rule = self.state.approval_rule().as_ref().map(|rule| {
             let approvers = rule.approvers.iter().map(|approver| &approver.arn);
             let approvers =

@@ -139,8 +139,8 @@ impl ActionContext<'_> {
             .filter(|_| self.request.action.guards.reach == Reach::NamedKeys)?;
         // An id can be that of a deleted key, which reports still have.
         let id = text.rsplit_once(":key/").map_or(text, |(_, id)| id).parse().ok();
-        let id = id.or_else(|| Some(self.find_key(text).ok()??.id))?;
-        self.requester.key_reach().denial(self.state, Some(&id))
+        let id = id.or_else(|| Some(self.find_key(text).ok()??.id));
+        self.requester.key_reach().denial(self.state, id.as_ref())
     }
 
     /// Decides whether the caller may call the action.

@@ -232,10 +232,21 @@ impl CallContext<'_> {
     }
 
     fn permit_named(&self, name: KeyName<'_>, is_source: bool) -> Result<PermittedKey, KmsError> {
-        let key = self.resolver().find(&name)?;
-        let key = key
-            .ok_or_else(|| self.requester.opaque_denial(self.action(is_source), Subject::Hidden))?;
-        self.permit_key(key, name.text, is_source)
+        let hidden = || self.requester.opaque_denial(self.action(is_source), Subject::Hidden);
+        let key = self.resolver().find(&name).and_then(|key| key.ok_or_else(hidden));
+        key.and_then(|key| self.permit_key(key, name.text, is_source))
+            .map_err(|error| self.denial_of_link(&name, is_source).unwrap_or(error))
+    }
+
+    /// An alias of a key that a link does not name must look like one that does not exist.
+    #[cold]
+    fn denial_of_link(&self, name: &KeyName<'_>, is_source: bool) -> Option<KmsError> {
+        if !name.alias || !name.text.contains("alias/") {
+            return None;
+        }
+        let key = self.resolver().find(name).ok().flatten();
+        let why = self.requester.key_reach().denial(self.state, key.map(|key| &key.id))?;
+        Some(self.requester.denied(self.action(is_source), name.text, &format!("because {why}")))
     }
 
     /// Checks the operation on one key. `is_source` is true for the key of a ciphertext, and

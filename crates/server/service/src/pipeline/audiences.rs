@@ -102,16 +102,33 @@ pub(super) fn of_rpc(state: &State, rpc: &Rpc, asked: &Asked<'_>) -> Audience {
             Audience::affecting(asked.key_ids().filter_map(|id| Some(state.key(&id)?.account)))
         }
         // An authority vouches for principals, and the others open all key material.
-        Subject::Authority | Subject::Member | Subject::Roots | Subject::RecoveryKey => {
-            Audience::everybody()
+        Subject::Authority
+        | Subject::Member
+        | Subject::NewInvitation
+        | Subject::Roots
+        | Subject::RecoveryKey => Audience::everybody(),
+        // Each of these can stop the calls of whom it names.
+        Subject::QuotaLimits | Subject::Budget | Subject::FaultRules => {
+            let named = ["name.holder", "account", "principalArn"].map(|it| asked.parameter(it));
+            let named =
+                named.into_iter().flatten().filter_map(|it| it.parse().ok().or(account_in(it)));
+            Audience::affecting(
+                named.chain(asked.key_ids().filter_map(|id| Some(state.key(&id)?.account))),
+            )
         }
-        Subject::QuotaLimits
-        | Subject::Budget
-        | Subject::DomainKey
-        | Subject::BackupRule
-        | Subject::BackupStore
+        // These protect the keys and the records of all accounts.
+        Subject::BackupRule | Subject::BackupStore | Subject::AuditTrail => Audience::everybody(),
+        Subject::DomainKey
         | Subject::RegionVersion
-        | Subject::OneStep => Audience::default(),
+        | Subject::Leader
+        | Subject::RegionTime
+        | Subject::RootShare
+        | Subject::QuotaProfile
+        | Subject::PeerBundle
+        | Subject::Primaries
+        | Subject::Admission
+        | Subject::Conflicts
+        | Subject::Unguarded => Audience::default(),
         // Operators do not call the key service.
         Subject::NewKey
         | Subject::KeyState

@@ -1,7 +1,6 @@
 //! The operations of KMS in the pipeline.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -22,7 +21,7 @@ use super::parameters::{arns_of, elements_of, with_parameters};
 use super::record::{Basis, PendingRecord, Progress, Put, Replaced, replaced_by, traced};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Requester;
-use crate::access::call::{Call, InvocationId};
+use crate::access::call::{Call, InvocationId, Standing};
 use crate::access::service_scope;
 use crate::audit::uuid;
 use crate::host::ADMIT_TIMEOUT;
@@ -117,6 +116,11 @@ pub(crate) struct PermittedKeys {
     later_state: Option<Arc<State>>,
 }
 
+/// Returns the grant that a call names by its token, as a parameter.
+fn grant_in_token(call: &Call) -> Option<(String, String)> {
+    named_by_token(&call.request).map(|(_, grant)| ("grantId".to_owned(), hex::encode(grant)))
+}
+
 fn context<'a, E: Env>(
     call: &'a Call,
     attempt: &Attempt<'a, E>,
@@ -158,6 +162,9 @@ impl<E: Env> Kind<E> for Call {
 
     async fn take_quota(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
         let Attempt { kms, state, began, deadline, .. } = *attempt;
+        if attempt.identity.is_some_and(|identity| !identity.is_operator()) {
+            self.request.standing.set(Standing::InOwnAccount);
+        }
         kms.quotas.throttle(state, &self.caller, Pool::of(&self.request), began, deadline).await
     }
 
@@ -204,7 +211,12 @@ impl<E: Env> Kind<E> for Call {
         if ctx.key.as_ref().is_some_and(|key| key.tests_last_use) {
             Box::pin(keys.confirm_last_use(&ctx)).await?;
         }
-        self.request.is_authorized.store(true, Ordering::Relaxed);
+        let own = self.caller.principal.account();
+        let is_foreign =
+            |key: &Option<PermittedKey>| key.as_ref().is_some_and(|it| it.key.account != own);
+        if is_foreign(&ctx.key) || is_foreign(&ctx.ciphertext_key) {
+            self.request.standing.set(Standing::AcrossAccounts);
+        }
         // The call's own change may have left the key in a state that rejects it.
         if !attempt.invocation.is_some_and(|invocation| invocation.is_done) {
             for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
@@ -219,18 +231,28 @@ impl<E: Env> Kind<E> for Call {
         attempt: &Attempt<'_, E>,
         permit: &PermittedKeys,
     ) -> Result<Option<GuardedCall>, KmsError> {
-        Ok(match self.request.operation().plane() {
-            Plane::Manage => GuardedCall::of_operation(
-                attempt.state,
-                &self.request,
-                permit.key.as_ref().map(|key| &key.arn),
-            ),
-            _ => None,
-        })
+        if self.request.operation().plane() != Plane::Manage {
+            return Ok(None);
+        }
+        let (state, key) = (attempt.state, permit.key.as_ref().map(|key| &key.arn));
+        let mut guarded = GuardedCall::of_operation(state, &self.request, key);
+        // Earlier binaries compare the parameters.
+        if let Some(guarded) =
+            guarded.as_mut().filter(|_| state.version() >= RegionVersion::VOID_REQUESTS)
+        {
+            guarded.parameters.extend(grant_in_token(self));
+        }
+        Ok(guarded)
     }
 
     fn replaced(&self, attempt: &Attempt<'_, E>, permit: &PermittedKeys) -> Replaced {
-        let parameters = &parameters_of(&self.request, permit.key.as_ref().map(|key| &key.arn));
+        let mut parameters = parameters_of(
+            &self.request,
+            permit.key.as_ref().map(|key| &key.arn),
+            RegionVersion::NEWEST,
+        );
+        parameters.extend(grant_in_token(self));
+        let parameters = &parameters;
         let (operation, account) =
             (self.request.operation().name(), self.caller.principal.account());
         replaced_by(attempt.state, &Asked { operation, parameters, account, is_of_operator: false })
@@ -270,7 +292,7 @@ impl<E: Env> Kind<E> for Call {
 
     fn discard_attempt(&self) {
         self.request.decisions.clear();
-        self.request.is_authorized.store(false, Ordering::Relaxed);
+        self.request.standing.set(Standing::Unknown);
     }
 
     fn basis(&self, result: Result<&Response, &KmsError>) -> Basis {
@@ -311,17 +333,18 @@ impl<E: Env> Kind<E> for Call {
         };
         let both = [first, second].map(Option::unwrap_or_default);
         let arns = &both[..usize::from(first.is_some()) + usize::from(second.is_some())];
-        let owners = [first, second].map(|arn| account_in(arn?));
-        let is_accepted =
-            self.request.is_authorized.load(Ordering::Relaxed) && !result.is_err_and(is_denial);
-        let audience = &match caller.principal.account() {
+        let owners = || [first, second].map(|arn| account_in(arn?));
+        let (own, standing) = (caller.principal.account(), self.request.standing.get());
+        let is_across = standing == Standing::AcrossAccounts && !result.is_err_and(is_denial);
+        let audience = &match (own, is_across) {
             // A service has no account, so its call belongs to the key's.
-            AccountId::NONE => {
-                let own = Audience { account: owners[0], ..Audience::default() };
-                own.with_owners(owners.map(|owner| owner.filter(|_| is_accepted)))
+            (AccountId::NONE, _) => {
+                let own = Audience { account: owners()[0], ..Audience::default() };
+                own.with_owners(owners().map(|owner| owner.filter(|_| is_across)))
             }
-            own if is_accepted => Audience::of(own).with_owners(owners),
-            _ => kms.audience_of_rejected(Some(caller)),
+            (_, true) => Audience::of(own).with_owners(owners()),
+            _ if standing == Standing::Unknown => kms.audience_of_rejected(Some(caller)),
+            _ => Audience::of(own),
         };
         let created_grant = match result {
             Ok(Response::CreateGrant(r)) => Value::Str(&r.grant_id),

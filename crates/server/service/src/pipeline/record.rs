@@ -77,6 +77,12 @@ enum Coverage {
     Counted,
 }
 
+/// What the record of a change has besides the call.
+struct ChangeFacts {
+    replaced: Replaced,
+    place: OnceLock<String>,
+}
+
 /// How far a call has come.
 #[derive(Default)]
 pub(crate) struct Progress {
@@ -85,7 +91,7 @@ pub(crate) struct Progress {
     needs_no_budget: AtomicBool,
     /// The unique id of the caller's principal. A copy, so that it needs no allocation.
     principal_id: OnceLock<[u8; PRINCIPAL_ID_BYTES]>,
-    replaced: OnceLock<Replaced>,
+    change: OnceLock<Box<ChangeFacts>>,
     /// Ends after the record is written.
     authorship: OnceLock<Arc<Authorship>>,
 }
@@ -101,14 +107,25 @@ impl Progress {
     /// Adds the principal's id, unless the record is about somebody else than the caller.
     fn identified<'a>(&'a self, record: &Record<'a>) -> Record<'a> {
         let id = self.principal_id.get().and_then(|id| str::from_utf8(id).ok());
-        let replaced = self.replaced.get().filter(|_| may_have_changed(record.failure));
-        Record { principal_id: record.principal_id.or(id), replaced, ..*record }
+        let mut record = Record { principal_id: record.principal_id.or(id), ..*record };
+        if let Some(change) = self.change.get().filter(|_| may_have_changed(record.failure)) {
+            record.replaced = Some(&change.replaced).filter(|it| !it.is_empty());
+            record.place = change.place.get().map(String::as_str);
+        }
+        record
     }
 
     /// Notes what the call's change replaces.
     pub(crate) fn replaces(&self, replaced: Replaced) {
-        if !replaced.is_empty() {
-            self.replaced.get_or_init(|| replaced);
+        self.change.get_or_init(|| Box::new(ChangeFacts { replaced, place: OnceLock::new() }));
+    }
+
+    /// Notes a state that has the call's change.
+    pub(crate) fn has_changed(&self, state: &State) {
+        if let Some((change, place)) =
+            self.change.get().zip(state.place().and_then(|it| it.label()))
+        {
+            change.place.get_or_init(|| place);
         }
     }
 

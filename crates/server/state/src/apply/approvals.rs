@@ -19,10 +19,14 @@ impl Tx<'_> {
     /// Voids the requests whose review would differ from that in the state `before`.
     pub(crate) fn void_outdated_approvals(&mut self, before: &State) {
         let after = self.state.clone();
+        // Finding those whom a policy concerns reads all entities of an account.
+        let [was, is] = [before, &after].map(|it| it.identities.entities().get(&it.region_id()));
+        let has_other_entities = was.zip(is).is_none_or(|(was, is)| !was.rows.ptr_eq(&is.rows));
         self.void_approvals(VoidCause::Outdated, |one| {
             let asked = one.asked();
             before.effects(&asked) != after.effects(&asked)
                 || !has_same_policies([before, &after], one)
+                || (has_other_entities && before.concerned_by(&asked) != after.concerned_by(&asked))
         });
     }
 }

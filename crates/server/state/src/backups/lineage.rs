@@ -32,6 +32,27 @@ pub struct Place {
     pub stretch: Option<u64>,
 }
 
+impl Place {
+    /// Returns the text by which an audit record names the place. `None` before Region version 18.
+    #[must_use]
+    pub fn label(&self) -> Option<String> {
+        let (history, number) = (hex::encode(self.history), self.position.number);
+        Some(format!("{history}/{:x}/{number}", self.stretch?))
+    }
+
+    /// Reads a [`Self::label`], which has no mark.
+    #[must_use]
+    pub fn from_label(label: &str) -> Option<Self> {
+        let (history, rest) = label.split_once('/')?;
+        let (stretch, number) = rest.split_once('/')?;
+        Some(Self {
+            history: hex::decode(history).ok()?.try_into().ok()?,
+            position: JournalPosition { number: number.parse().ok()?, mark: 0 },
+            stretch: Some(u64::from_str_radix(stretch, 16).ok()?),
+        })
+    }
+}
+
 /// As much of a stretch as a state has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Stretch {
@@ -102,6 +123,17 @@ impl State {
         self.has_passed(place)
             || self.merged_stretches().any(|it| it.has(place))
             || self.journal().restored.contains(&place.position)
+    }
+
+    /// Returns whether both states have followed from the one at a place, and from no later one.
+    #[must_use]
+    pub fn parts_at(&self, other: &Self, place: &Place) -> bool {
+        let theirs: Vec<Stretch> = other.line().collect();
+        let shared = self.line().filter_map(|own| {
+            let same = theirs.iter().find(|it| (it.history, it.id) == (own.history, own.id))?;
+            Some((own.history, Some(own.id), own.last.min(same.last)))
+        });
+        shared.last() == Some((place.history, place.stretch, place.position.number))
     }
 
     /// Returns the stamp up to which this state and `other` have had the same rows, if their lineages say

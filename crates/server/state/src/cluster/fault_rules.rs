@@ -103,6 +103,10 @@ impl FaultRules {
         self.all.is_empty()
     }
 
+    pub(crate) fn all(&self) -> impl Iterator<Item = &Arc<FaultRule>> {
+        self.all.iter()
+    }
+
     /// Returns the rules that apply now.
     pub fn active(&self, now: Timestamp) -> impl Iterator<Item = &Arc<FaultRule>> {
         self.all.iter().filter(move |rule| rule.is_active(now))

@@ -1,9 +1,9 @@
 //! The effects of IAM, of Keyward's own actions, and of operators' calls on principals.
 
-use keyward_api::actions::{Handler, Write};
+use keyward_api::actions::{Action, Handler, Write};
 use keyward_model::{EntityKind, PrincipalArn};
 
-use super::{Asked, Effect, from_hex, list};
+use super::{Asked, Effect, list};
 use crate::identities::entity::Entity;
 use crate::state::State;
 
@@ -19,7 +19,42 @@ fn membership<'a>(what: String, is_in: bool, joins: bool) -> Effect<'a> {
     Effect::new(what, text(is_in), text(joins))
 }
 
+/// Returns the policies that decide what a user or a role may do, which whoever gets to act as it gains.
+fn policies_of<'a>(state: &'a State, entity: &'a Entity) -> Vec<Effect<'a>> {
+    let groups = entity.groups.iter().filter_map(|arn| state.entity(&entity.home, arn));
+    let of_one = |one: &'a Entity| {
+        let inline = one.inline.iter().map(|(name, policy)| (name, Some(policy)));
+        let managed = one.attached.iter().chain(&one.boundary);
+        inline.chain(
+            managed.map(|arn| (arn, state.entity(&one.home, arn).and_then(|it| it.document()))),
+        )
+    };
+    let all = std::iter::once(entity).chain(groups.map(|it| &**it)).flat_map(of_one);
+    all.map(|(name, it)| Effect::kept(format!("policy {name}"), it.map(|it| it.text()))).collect()
+}
+
 impl State {
+    /// Returns whom a change of a group or a managed policy concerns, each role with its trust policy.
+    pub(crate) fn concerned_by(&self, asked: &Asked<'_>) -> Vec<(PrincipalArn, Option<&str>)> {
+        let entity = match Action::named(asked.operation).map(|it| it.handler) {
+            Some(Handler::Write(
+                _,
+                Write::AddUser | Write::RemoveUser | Write::Tag | Write::Untag,
+            )) => None,
+            Some(Handler::Write(kind @ (EntityKind::Group | EntityKind::Policy), _)) => {
+                self.named_entity(asked, kind)
+            }
+            _ => None,
+        };
+        let with_trust = |entity: &Entity, arn: PrincipalArn| {
+            let trust = self.entity(&entity.home, arn.as_str()).and_then(|it| it.trust.as_ref());
+            (arn, trust.map(|it| it.document.text()))
+        };
+        let all =
+            entity.map(|it| self.dependents_of(it).into_iter().map(move |arn| with_trust(it, arn)));
+        all.into_iter().flatten().collect()
+    }
+
     pub(super) fn effects_in_iam<'a>(
         &'a self,
         asked: &Asked<'a>,
@@ -147,12 +182,12 @@ impl State {
                     given("keySet"),
                 ));
             }
+            Write::SetTrust => all.extend(policies_of(self, target)),
             // The entity itself, or a policy, is all that these change.
             Write::Create
             | Write::Delete
             | Write::PutInline
             | Write::DeleteInline
-            | Write::SetTrust
             | Write::AddVersion
             | Write::CreateAccessKey
             | Write::UpdateAccessKey
@@ -184,13 +219,7 @@ impl State {
                 let mut all = vec![Effect::new("session", NOTHING, asked.parameter("roleArn"))];
                 let Some(role) = named("roleArn") else { return all };
                 all.push(trust_of(role));
-                let inline = role.inline.iter().map(|(name, policy)| (name, Some(policy)));
-                let managed = role.attached.iter().chain(&role.boundary);
-                let managed = managed
-                    .map(|arn| (arn, self.entity(&role.home, arn).and_then(|it| it.document())));
-                all.extend(inline.chain(managed).map(|(name, it)| {
-                    Effect::kept(format!("policy {name}"), it.map(|it| it.text()))
-                }));
+                all.extend(policies_of(self, role));
                 all
             }
             Handler::SetApprovalRule => {
@@ -203,6 +232,14 @@ impl State {
                         list(asked.items("operations")),
                     ),
                     Effect::new("approvers", approvers, list(asked.items("approvers"))),
+                    Effect::new(
+                        "seconds for which a request is valid",
+                        rule.map(|it| it.valid_seconds.to_string()),
+                        asked
+                            .items("operations")
+                            .next()
+                            .map(|_| asked.parameter("validSeconds").unwrap_or("the default")),
+                    ),
                 ]
             }
             Handler::SealBreakGlass => {
@@ -281,12 +318,18 @@ pub(super) fn credential<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<
         Some(serial) => {
             let principal = holder.parse().ok().and_then(|arn| state.principal(&arn));
             let found = principal
-                .zip(from_hex(serial))
+                .zip(hex::decode(serial).ok())
                 .and_then(|(it, serial)| it.certificates.get(&serial));
             let before = found.map(|it| if it.revoked { "revoked" } else { "not revoked" });
             Effect::new(format!("certificate {serial}"), before, Some("revoked"))
         }
         None => Effect::new(format!("credential of {holder}"), NOTHING, Some("a further one")),
     });
+    let entity = match asked.parameter("arn") {
+        Some(arn) => state.entity(&state.region_id(), arn).map(|it| &**it),
+        None => state.named_entity(asked, EntityKind::User),
+    };
+    let entity = entity.filter(|_| asked.parameter("serialNumber").is_none());
+    all.extend(entity.into_iter().flat_map(|it| policies_of(state, it)));
     all
 }

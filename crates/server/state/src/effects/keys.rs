@@ -1,9 +1,11 @@
 //! The effects of the operations of KMS.
 
+use std::collections::BTreeMap;
+
 use keyward_api::Operation as Op;
 use keyward_model::{KeyId, key_arn};
 
-use super::{Asked, Effect, from_hex, list};
+use super::{Asked, Effect, list};
 use crate::keys::rows::Key;
 use crate::state::State;
 use crate::stores::rows::StoreBackend;
@@ -47,6 +49,10 @@ pub(super) fn deletion<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) ->
             Some(format!("PendingDeletion, for {days} days")),
         ),
         Effect::kept("aliases", list(state.alias_names(key.id))),
+        Effect::kept(
+            "grants",
+            Some(state.grant_count(&key.id)).filter(|it| *it > 0).map(|it| it.to_string()),
+        ),
         Effect::kept("Regions", list(state.regions_of(key))),
     ]
 }
@@ -63,15 +69,21 @@ pub(super) fn policy<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) -> V
     )]
 }
 
-/// A request shows its tags as one text, in which each name is quoted as here.
+/// A request from before Region version 18 has its tags in no form to read, so it shows all present ones.
 pub(super) fn tags<'a>(_: &'a State, asked: &Asked<'a>, key: &'a Key) -> Vec<Effect<'a>> {
-    let (new, removed) = (asked.parameter("tags"), asked.parameter("tagKeys").unwrap_or_default());
-    let is_named = |name: &str| match new {
-        Some(new) => new.contains(&format!("({name:?}, ")),
-        None => removed.contains(&format!("{name:?}")),
-    };
-    let present = Vec::from_iter(key.tags.iter().filter(|(name, _)| is_named(name)));
-    vec![Effect::new("these tags", (!present.is_empty()).then(|| format!("{present:?}")), new)]
+    let set = asked
+        .parameter("tags")
+        .and_then(|it| serde_json::from_str::<BTreeMap<String, String>>(it).ok());
+    let removed =
+        asked.parameter("tagKeys").and_then(|it| serde_json::from_str::<Vec<String>>(it).ok());
+    if set.is_none() && removed.is_none() {
+        let present = key.tags.iter().map(|(name, value)| format!("{name}={value}"));
+        return vec![Effect::kept("present tags", list(present))];
+    }
+    let set = set.into_iter().flatten().map(|(name, value)| (name, Some(value)));
+    let all = set.chain(removed.into_iter().flatten().map(|name| (name, None)));
+    all.map(|(name, after)| Effect::new(format!("tag {name}"), key.tags.get(&name), after))
+        .collect()
 }
 
 pub(super) fn rotation<'a>(_: &'a State, asked: &Asked<'a>, key: &'a Key) -> Vec<Effect<'a>> {
@@ -128,7 +140,10 @@ pub(super) fn grant<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) -> Ve
         let what = format!("grant for {}", grantee.unwrap_or_default());
         return vec![Effect::new(what, None::<&str>, asked.terms(&["operations", "constraints"]))];
     }
-    let id = asked.parameter("grantId").and_then(from_hex).and_then(|id| id.try_into().ok());
+    let id = asked
+        .parameter("grantId")
+        .and_then(|it| hex::decode(it).ok())
+        .and_then(|id| id.try_into().ok());
     let before = id.and_then(|id| state.grant(key.id, id)).map(|grant| {
         let operations = list(grant.terms.operations.names()).unwrap_or_default();
         format!("{} may call {operations}", grant.terms.grantee)

@@ -3,14 +3,16 @@
 use keyward_quota::{QuotaName, Scope};
 use ring::digest::{SHA256, digest};
 
-use super::{Asked, Effect, from_hex, hex, list};
+use super::{Asked, Effect, list};
 use crate::budgets::limits::BudgetScope;
 use crate::links::trust::TrustedKeys;
 use crate::state::State;
 
 pub(super) fn authority<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
-    let fingerprint =
-        asked.parameter("fingerprint").and_then(from_hex).and_then(|it| it.try_into().ok());
+    let fingerprint = asked
+        .parameter("fingerprint")
+        .and_then(|it| hex::decode(it).ok())
+        .and_then(|it| it.try_into().ok());
     let found = fingerprint.and_then(|it| state.authority(&it, &state.region_id()));
     let before = found.filter(|it| it.is_trusted()).map(|_| "trusted");
     vec![Effect::new(
@@ -127,7 +129,7 @@ pub(super) fn domain_key(state: &State) -> Vec<Effect<'_>> {
 }
 
 pub(super) fn recovery_key<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
-    let shown = |key: &[u8]| format!("SHA-256 {}", hex(digest(&SHA256, key).as_ref()));
+    let shown = |key: &[u8]| format!("SHA-256 {}", hex::encode(digest(&SHA256, key)));
     let before = state.recovery_key.as_ref().map(|key| shown(&key.public_key));
     vec![Effect::new("recovery key", before, asked.parameter("publicKey"))]
 }

@@ -116,6 +116,10 @@ impl State {
         self.keys.grants.rows.get(&(key, id))
     }
 
+    pub(crate) fn grant_count(&self, key: &KeyId) -> usize {
+        self.keys.grants.count(key)
+    }
+
     /// Returns the grants of a key, for a decision.
     #[must_use]
     pub fn grant_set(&self, key: &KeyId) -> Option<&GrantSet> {

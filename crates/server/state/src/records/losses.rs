@@ -155,7 +155,10 @@ impl State {
         // It left before losses were noted, or its loss was merged. Region time is never behind.
         let noted = self.records.usage.progress.losses.noted_since?;
         let merged = self.losses().filter(|loss| loss.node.is_none());
-        let latest = merged.map(|loss| loss.wall_until).fold(noted, Timestamp::max);
+        // A node of another history may have served until this one began.
+        let began = self.history_start.iter().filter(|_| self.lost.contains_key(&node));
+        let began = began.map(|start| shifted(start.began, -self.clock_offset_ms));
+        let latest = merged.map(|loss| loss.wall_until).chain(began).fold(noted, Timestamp::max);
         Some(latest.min(shifted(self.date(), -self.clock_offset_ms)))
     }
 

@@ -91,7 +91,7 @@ impl Approval {
     }
 }
 
-/// Some requests, in the order in which they expire.
+/// Some requests, in the order in which they expire. Those that wait come first.
 struct Listing {
     rule: Option<TwoPersonRule>,
     approvals: Vec<Approval>,

@@ -44,6 +44,7 @@ struct Search<'a> {
 
 impl<'a> Search<'a> {
     fn of(visit: &'a Visit) -> Result<Self, Problem> {
+        visit.check_filters(&["search", "tag", "state", "use", AFTER])?;
         let period = visit.param("use").map(|given| {
             USES.into_iter().find(|(value, ..)| *value == given).ok_or_else(|| {
                 let known = USES.map(|(value, ..)| value).join(", ");

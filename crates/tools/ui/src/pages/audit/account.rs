@@ -98,8 +98,9 @@ async fn events(visit: &Visit, criteria: &Criteria) -> Result<Markup, Problem> {
 
 /// Sends all events that match, or none. If some are gone for good, the file's name says so.
 pub(crate) async fn export(visit: &Visit) -> Outcome {
-    let request = Criteria::of(visit).await?.lookup();
-    let mut search = AccountEvents::new(visit.user()?.client()?, request, false, usize::MAX);
+    let criteria = Criteria::of(visit).await?;
+    let mut search =
+        AccountEvents::new(visit.user()?.client()?, criteria.lookup(), false, usize::MAX);
     let mut content = String::new();
     while let Some(event) = search.next().await? {
         content.extend([&event, "\n"]);
@@ -108,6 +109,9 @@ pub(crate) async fn export(visit: &Visit) -> Outcome {
             return Err(Problem::invalid(why)
                 .next("Choose a shorter period, or use `keyward audit events --output json`."));
         }
+    }
+    if let (true, Err(error)) = (content.is_empty(), criteria.filter.check_unmatched()) {
+        return Err(Problem::invalid(error.message.to_string()));
     }
     let disposition = match search.gaps.is_empty() {
         true => "attachment; filename=events.jsonl",

@@ -26,6 +26,9 @@ pub(super) struct Criteria {
 
 impl Criteria {
     pub async fn of(visit: &Visit) -> Result<Self, Problem> {
+        visit.check_filters(
+            &[&FILTERS[..], &[READS, crate::html::AFTER, super::record::RECORD]].concat(),
+        )?;
         let is_long = |name: &&str| visit.param(name).is_some_and(|it| it.len() > VALUE_BYTES_MAX);
         if let Some(name) = FILTERS.into_iter().find(is_long) {
             return Err(Problem::invalid(format!(

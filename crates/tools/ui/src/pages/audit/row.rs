@@ -115,13 +115,14 @@ impl Row {
             subject: subject_of(&record).map(shortened),
             error: record["errorCode"].as_str().map(shortened),
             is_outcome_unknown: record["additionalEventData"]["keyward"]["outcomeUnknown"] == true,
-            needed_approval: matches!(
-                Unapproved::of(keyward_model::stored_texts::reason(
-                    text(&record["errorCode"]),
-                    text(&record["errorMessage"])
-                )),
-                Some(Unapproved::Pending(_))
-            ),
+            needed_approval: record["additionalEventData"]["keyward"]["waitsForApproval"] == true
+                || matches!(
+                    Unapproved::of(keyward_model::stored_texts::reason(
+                        text(&record["errorCode"]),
+                        text(&record["errorMessage"])
+                    )),
+                    Some(Unapproved::Pending(_))
+                ),
             summarized: details["count"]
                 .as_u64()
                 .filter(|_| text(&record["eventName"]) == SUMMARY_EVENT),
