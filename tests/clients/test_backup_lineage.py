@@ -44,11 +44,6 @@ def test_two_stores_are_restored_together_in_either_order(binary, tmp_path):
             assert all(decrypts(app.person("later"), blob) for blob in [first, second])
 
 
-def test_a_data_directory_alone_is_no_base(binary, tmp_path):
-    with protected(binary, tmp_path) as site:
-        assert "cluster recover" in site.job.fails("restore", "--from", site.take_image(), status=2)
-
-
 def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         key, last = site.new_key(), os.path.basename(site.job("run")["Snapshot"])

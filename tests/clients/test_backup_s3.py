@@ -347,3 +347,13 @@ def test_wrong_settings_are_rejected_before_any_request(job, store):
         output = job.fails("list", *options, status=2)
         assert message in output and SECRET not in output
     assert not store.headers
+
+
+def test_a_job_that_was_down_until_its_last_objects_were_archived_goes_on(job, store):
+    for _ in range(2):
+        job("run")
+    store.archived = {name for name in store.objects if "/snapshots/" in name or "/audit/" in name}
+    # One run may report it.
+    job.call("backup", "run")
+    report = job("run", "--keep-snapshots=1")
+    assert report["AuditRecords"] > 0 and len(job.snapshots()) == 1

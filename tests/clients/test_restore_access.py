@@ -94,7 +94,7 @@ def test_tombstones_carry_revocations(lost, source):
     assert restored["GrantsRevokedLater"] == [f"{lost.key} {lost.grants[0]}"]
     assert (restored["KeysChangedLater"], restored["EntitiesChangedLater"]) == ([lost.key], [lost.disabled.arn])
     assert "Deny" in dev.run(f"key policy show {lost.key}").stdout
-    assert "the last change that --merge shows" in restored["Warnings"][0]
+    assert "the last change in the sources" in restored["Warnings"][0]
     assert any("The two-person rule" in warning for warning in restored["Warnings"])
 
 

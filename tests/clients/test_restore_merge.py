@@ -235,7 +235,7 @@ def paste(site, operator, heading, paths):
     )
 
 
-def test_a_source_is_merged_afterwards_and_what_differs_comes_back_closed(site, lost):
+def test_a_source_is_merged_afterwards_and_nothing_of_either_is_lost(site, lost):
     site.nobody(f"{RESTORE} {site.machine('early')}")
     with site.running("early") as operator:
         admin = operator.person("admin")
@@ -258,11 +258,12 @@ def test_a_source_is_merged_afterwards_and_what_differs_comes_back_closed(site, 
     assert "nothing was restored" in paste(site, operator, heading, wrong_root).stderr
     merged = json.loads(paste(site, operator, heading, paths).stdout)
     assert "is not empty" in paste(site, operator, heading, paths).stderr
-    assert set(merged["KeysKeptDisabled"]) == {lost.disabled, lost.tagged}
+    assert merged["KeysKeptDisabled"] == [lost.disabled]
     with site.running("early") as operator:
         assert all(decrypts(operator.person("admin"), one) for one in ciphertexts)
         assert decrypts(operator.person("new"), ciphertexts[0])
         assert not any(decrypts(operator.person(name), ciphertexts[0]) for name in ["denied", "deleted"])
+        assert "first" in operator.person("admin").run(f"key tags {lost.tagged}").stdout
 
 
 def test_a_lost_nodes_machine_is_restored_with_its_data_directory(site, lost):

@@ -207,7 +207,7 @@ def after_restore(call):
 def test_a_restore_reads_revocations_from_an_old_data_directory(old, commit):
     lost = (old.eu.directory / "data").rename(old.eu.directory / "lost")
     restored = old.eu("snapshot", "restore", f"{REGION}.snapshot", "--config", old.eu.config, "--tombstones", lost)
-    assert "the last change that --merge shows" in restored["Warnings"][0]
+    assert "the last change in the sources" in restored["Warnings"][0]
     assert restored["GrantsRevokedLater"] == restored["AccessKeysRevokedLater"] == []
 
 

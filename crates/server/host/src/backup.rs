@@ -83,7 +83,7 @@ The exit status is 0 only if no material failed, and at least one passed if the 
       --at 2026-11-25T12:00:00Z --undo KEY --dry-run
   keyward backup restore --from /mnt/backups/eu-west-1 --from /var/lib/keyward.lost      on a lost node's machine
 
-Compare `Reached` in the output with when the Region last worked: nothing else shows that a store lacks its end.")]
+Compare the time in the first line with when the Region last worked: nothing else shows that a store lacks its end.")]
     Restore(Box<restore::RestoreFromStore>),
     /// Show the backup rule, and what is in no backup (operators only)
     #[command(after_help = "Example:\n  keyward backup status

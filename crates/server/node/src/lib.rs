@@ -82,7 +82,7 @@ pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
 pub use snapshot::{
     FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, data_directory,
-    restore,
+    restore, snapshot_newest_directory,
 };
 pub use snapshot::{NodeRootsArgs, SnapshotFileCommand, snapshot, verify_signer};
 pub use stop::shutdown_signal;

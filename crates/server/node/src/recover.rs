@@ -78,9 +78,8 @@ async fn confirm(
     let expected = others.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     if named.is_empty() {
         errln!(
-            "Nothing was changed. If those nodes are lost permanently: keyward cluster recover \
-             --config {} --lost {expected}",
-            args.node.config.display()
+            "Nothing was changed. If those nodes are lost permanently, repeat this command with all \
+             its options, and add --lost {expected}"
         );
         return Ok(None);
     }

@@ -47,7 +47,9 @@ impl Verdict {
             Health::NotServing => Exit::NotServing,
         };
         let message = format!("the Region is {}: {}", self.health.name(), self.reasons.join("; "));
-        Err(Failure::new(message).with_exit(exit).next("read the logs of these nodes"))
+        Err(Failure::new(message)
+            .with_exit(exit)
+            .next("do what each reason says, or read the logs of these nodes"))
     }
 }
 

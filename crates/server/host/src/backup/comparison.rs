@@ -26,7 +26,7 @@ pub fn is_possible(header: &Header) -> bool {
 pub fn lost_backups(store: &str) -> Failure {
     Failure::new(format!("{store} has lost backups that the Region has recorded, so nothing is stored there"))
         .next(format!(
-            "mount its volume again. If they are gone for good, an operator runs: keyward backup adopt {store}"
+            "mount its volume again, or undelete its objects. If they are gone for good, an operator runs: keyward backup adopt {store}"
         ))
 }
 

@@ -22,8 +22,8 @@ use super::sources::{self, StoreSource};
 #[derive(Args)]
 pub struct RestoreFromStore {
     /// A backup store (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a
-    /// lost node. Give it once for each source. The first snapshot file is the base, and otherwise the
-    /// newest state of the stores. The keys and revocations of all others are merged
+    /// lost node. Give it once for each source. The base is the first snapshot file, or else the newest
+    /// state of the stores, or else the newest directory. The keys and revocations of all others are merged
     #[arg(
         long,
         alias = "to",
@@ -94,6 +94,11 @@ pub async fn restore(connect: &ConnectArgs, options: RestoreFromStore) -> Result
         } else if path.is_file() || data_directory(&path).join("state").is_dir() {
             args.tombstones.push(path);
         } else {
+            if !source.contains("://") && !path.exists() {
+                return Err(Failure::new(format!("{source} does not exist")).next(
+                    "pass --from a store, a snapshot file or a data directory, or mount its volume",
+                ));
+            }
             stores.push(super::open(connect, source, &s3)?);
         }
     }
@@ -118,24 +123,40 @@ impl Restore {
     ) -> Result<Outcome, Failure> {
         let Self { mut args, stores: named, wanted } = self;
         let mut location = args.file.display().to_string();
-        if named.is_empty() && location.is_empty() {
-            return Err(Failure::usage("no source is a store, and none is a snapshot that can be the base")
-                .next("name the store with --from. To continue with a data directory alone, run `keyward cluster recover`"));
-        }
+        let temporary = || {
+            tempfile::TempDir::with_prefix_in("keyward-restore-", directory)
+                .map_err(file_failure("create a directory in", directory))
+        };
         if named.is_empty() {
+            if wanted.at.is_some() || wanted.snapshot_name.is_some() {
+                return Err(Failure::usage(
+                    "--at and --snapshot-name choose a state of a store, but no source is one",
+                )
+                .next("name the store with --from, or omit that option"));
+            }
+            let made = location.is_empty().then(temporary).transpose()?;
+            if let Some(made) = &made {
+                args.file = made.path().join("base");
+                keyward_node::snapshot_newest_directory(&args, &args.file).await?;
+            }
             let restored = keyward_node::restore(connect, format, &args, None).await?;
             return Ok(Outcome { restored, base: (args.header()?, location) });
         }
-        let downloads = tempfile::TempDir::with_prefix_in("keyward-restore-", directory)
-            .map_err(file_failure("create a directory in", directory))?;
+        let downloads = temporary()?;
         let mut stores = Vec::new();
         for store in named {
             stores.push(StoreSource::read(store).await?);
         }
+        // It may be a volume that is not mounted, and the other stores may be behind it.
+        if let Some(empty) = stores.iter().find(|it| it.newest().is_none() && stores.len() > 1) {
+            return Err(Failure::new(format!("{} has no snapshot", empty.store.url("")))
+                .next("correct its name, or mount its volume. If its backups are gone, omit it"));
+        }
         sources::sort(&mut stores);
         let (mut fetched, mut guess) = (None, None);
         if location.is_empty() {
-            let (source, snapshot) = wanted.fetch(&stores, &mut args, downloads.path()).await?;
+            let (source, snapshot) =
+                wanted.fetch(&stores, (&mut args, format.is_none()), downloads.path()).await?;
             (fetched, location) = (Some(snapshot), source.store.url(&snapshot.object.object.name));
             guess = earlier::guess_of_newest(&source.contents.catalog);
         }
@@ -154,7 +175,7 @@ impl Wanted {
     async fn fetch<'a>(
         &self,
         stores: &'a [Rc<StoreSource>],
-        args: &mut RestoreArgs,
+        (args, is_rehearsal): (&mut RestoreArgs, bool),
         directory: &Path,
     ) -> Result<(&'a StoreSource, &'a Snapshot), Failure> {
         let first_with = |has: &dyn Fn(&Snapshot) -> bool| -> &'a StoreSource {
@@ -169,13 +190,18 @@ impl Wanted {
             && args.has_recovery_key()
             && !chain.header.has_recovery_key()
         {
+            let [name, root] = if is_rehearsal {
+                ["--name", "--config"]
+            } else {
+                ["--snapshot-name", "--roots-of"]
+            };
             return Err(Failure::new(format!(
                 "the Region had no recovery key when {} was saved",
                 chain.snapshot.object.name()
             ))
             .next(format!(
-                "pass --snapshot-name {last}, the last snapshot that a recovery key opens. If a node's \
-                 root is left, pass --roots-of instead of --recovery-key"
+                "pass {name} {last}, the last snapshot that a recovery key opens. If a node's \
+                 root is left, pass {root} instead of --recovery-key"
             )));
         }
         if !self.accept_gaps {

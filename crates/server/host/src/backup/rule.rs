@@ -48,7 +48,8 @@ pub async fn adopt(connect: &ConnectArgs, store: &str) -> Result<(), Failure> {
         status.map(|it| it.unmerged_snapshots).unwrap_or_default()
     };
     let before = unmerged().await;
-    client.call(v1::AdoptStoreRequest { store: store.clone() }).await?;
+    let adopted = client.call(v1::AdoptStoreRequest { store: store.clone() }).await;
+    adopted.map_err(|error| Failure::from(error).with_list_hint("keyward backup status"))?;
     let after = unmerged().await;
     for snapshot in before.iter().filter(|it| !after.contains(it)) {
         errln!(

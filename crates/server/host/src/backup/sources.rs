@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use keyward_model::{NodeId, Timestamp};
 use keyward_node::{FetchedEnd, StoreContents, StoredEnd};
 use keyward_object_store::Store;
 use keyward_snapshot::Header;
@@ -47,8 +48,11 @@ impl StoreSource {
             None => snapshots.is_empty() || snapshots.iter().any(|it| it.object.is_of(region_id)),
         };
         is_own.then_some(()).ok_or_else(|| {
-            Failure::new(format!("{} has the backups of another Region", self.store.url("")))
-                .next("name the store that this Region's `keyward backup run` had as --to")
+            let store = self.store.url("");
+            Failure::new(format!(
+                "{store} has the backups of another Region than the other sources"
+            ))
+            .next("pass only the stores, snapshots and data directories of one Region")
         })
     }
 
@@ -59,9 +63,23 @@ impl StoreSource {
             || self.newest().is_some_and(|newest| std::ptr::eq(newest, snapshot))
     }
 
-    async fn download(&self, name: &str, path: PathBuf) -> FetchedEnd {
+    /// Describes a snapshot with its parts up to `at`, which can then be downloaded to `path`.
+    fn offer(
+        self: &Rc<Self>,
+        (name, places): (String, Vec<Place>),
+        at: Option<Timestamp>,
+        path: PathBuf,
+    ) -> StoredEnd {
+        let (source, own) = (Rc::clone(self), name.clone());
+        let fetch = move || -> keyward_env::LocalBoxFuture<'static, _> {
+            let (source, path, name) = (Rc::clone(&source), path.clone(), own.clone());
+            Box::pin(async move { source.download(Choice { name: Some(&name), at }, path).await })
+        };
+        StoredEnd { name, places, is_newest: false, fetch: Box::new(fetch) }
+    }
+
+    async fn download(&self, choice: Choice<'_>, path: PathBuf) -> FetchedEnd {
         let written = async {
-            let choice = Choice { name: Some(name), at: None };
             Chain::find(self.with_catalog(), choice, &path).await?.write(&path, Gaps::Stop).await
         };
         match written.await {
@@ -101,7 +119,8 @@ pub async fn read(
     downloads: &Path,
 ) -> Result<StoreContents, Failure> {
     let urls: Vec<_> = stores.iter().map(|source| source.store.url("")).collect();
-    let mut found = StoreContents { url: urls.join(" and "), ..StoreContents::default() };
+    let mut found =
+        StoreContents { url: urls.join(" and "), count: urls.len(), ..StoreContents::default() };
     for (number, source) in stores.iter().enumerate() {
         source.check_region(&base.region_id)?;
         let (store, catalog) = source.with_catalog();
@@ -130,12 +149,15 @@ pub async fn read(
                     continue;
                 }
             }
-            let (source, path, own) = (Rc::clone(source), downloads.join(&name), name.clone());
-            let fetch = move || -> keyward_env::LocalBoxFuture<'static, _> {
-                let (source, path, name) = (Rc::clone(&source), path.clone(), own.clone());
-                Box::pin(async move { source.download(&name, path).await })
-            };
-            found.ends.push(StoredEnd { name, places, is_newest, fetch: Box::new(fetch) });
+            let path = downloads.join(&name);
+            found.ends.push(StoredEnd { is_newest, ..source.offer((name, places), None, path) });
+        }
+        for snapshot in catalog.snapshots().iter().rev() {
+            let (name, at) =
+                (snapshot.object.name().to_owned(), Some(Timestamp(snapshot.taken_ms)));
+            let places = Vec::from_iter(snapshot.standing.and_then(|it| it.place()));
+            let path = downloads.join(format!("only-{name}"));
+            found.snapshots.push(source.offer((name, places), at, path));
         }
         if let Some(part) = catalog.later_orphan(store).await {
             let place = Place { history: part.history, position: part.end, stretch: None };
@@ -155,13 +177,13 @@ async fn read_trails(
     base: &Header,
     downloads: &Path,
     found: &mut StoreContents,
-) -> Vec<PathBuf> {
+) -> Vec<(NodeId, PathBuf)> {
     let mut directories = Vec::new();
     let since_ms = base.taken_ms.saturating_sub(STORE_CLOCK_BEHIND_MS);
     for (name, mut files) in trails {
         let Some(last) = files.keys().next_back().copied() else { continue };
         if let Some(directory) = store.local_path(&name.folder()) {
-            directories.push(directory);
+            directories.push((name.node, directory));
             continue;
         }
         let recent = files.iter().find(|(_, file)| file.modified.0 >= since_ms).map(|(at, _)| *at);
@@ -172,7 +194,7 @@ async fn read_trails(
                 Err(why) => found.unread_records.push((why.message().to_owned(), recent.is_some())),
             }
         }
-        directories.extend(is_read.then_some(directory));
+        directories.extend(is_read.then_some((name.node, directory)));
     }
     directories
 }

@@ -156,10 +156,13 @@ impl NodeCopy<'_> {
         let Some(file) = files.and_then(|files| files.values().next_back()) else {
             return self.before_oldest().await;
         };
-        let content = self.store.read(&file.name, FILE_BYTES_MAX).await?;
+        let (content, flaw) = match self.store.read(&file.name, FILE_BYTES_MAX).await {
+            Err(failure) if keyward_object_store::is_archived(&failure) => (None, "archived"),
+            read => (read?, "damaged"),
+        };
         let (node, url) = (self.name.node, self.store.url(&file.name));
         let why = match content.as_deref().and_then(SegmentCopy::last_in) {
-            None => format!("{url} is damaged"),
+            None => format!("{url} is {flaw}"),
             Some(last) => match self.record(last.sequence).await? {
                 Some(own) if ChainHash::stated_in(own.json.as_bytes()) == last.hash => {
                     return Ok(last);

@@ -22,7 +22,7 @@ use keyward_terminal::{ConnectArgs, Failure};
 pub use recovery::verify_signer;
 pub use restore::{
     FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, data_directory,
-    restore,
+    restore, snapshot_newest_directory,
 };
 
 /// The commands of `keyward snapshot` that write or read a file. [`restore()`] is the other one.

@@ -55,7 +55,7 @@ impl OfflineHsm {
     ) -> Result<Self, Failure> {
         let lenient = HsmSection { allow_unlocked: true, ..HsmSection::default() };
         let offline = Self::new(config.map_or(&lenient, |config| &config.hsm))?;
-        key.unlock(file, &offline.hsm).await?;
+        key.unlock(file, &offline.hsm).await.map_err(|error| error.in_file(file))?;
         Ok(Self { recovery_key: Some(key), ..offline })
     }
 

@@ -3,10 +3,12 @@
 //!
 //! * `plan.rs` works out the result, and changes nothing. It reads `sources.rs`, `ends.rs` and
 //!   `audit_losses.rs`, issues certificates in `first_node.rs`, and checks paths in `target.rs`.
+//! * `directory_base.rs` makes the base if there is no backup.
 //! * `install.rs` carries out the plan.
 //! * `report.rs` prints both, with `verdict.rs` and `warnings.rs`.
 
 mod audit_losses;
+mod directory_base;
 mod ends;
 mod first_node;
 mod install;
@@ -20,11 +22,12 @@ mod warnings;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_model::KeyId;
+use keyward_model::{KeyId, NodeId};
 use keyward_snapshot::Header;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
+pub use self::directory_base::snapshot_newest_directory;
 pub use self::ends::{FetchedEnd, StoredEnd};
 use self::plan::Plan;
 use self::report::Report;
@@ -95,12 +98,16 @@ pub struct LaterBackup {
 pub struct StoreContents {
     /// Their paths or URLs.
     pub url: String,
+    /// How many there are.
+    pub count: usize,
     /// When the newest snapshot was taken.
     pub newest_ms: Option<i64>,
     /// The ends of their histories, the newest first, except one that the restore has already.
     pub ends: Vec<StoredEnd>,
-    /// Directories with the audit records since the snapshot, one for each trail of each store.
-    pub trails: Vec<Vec<PathBuf>>,
+    /// Each of their snapshots, without its parts.
+    pub snapshots: Vec<StoredEnd>,
+    /// Directories with the audit records since the snapshot, one for each trail of each store, with its node.
+    pub trails: Vec<Vec<(NodeId, PathBuf)>>,
     /// Where times had to stand in for the lineage.
     pub guesses: Vec<String>,
     /// Why snapshots could not be read whose history is unknown.
@@ -130,6 +137,10 @@ pub struct Restored {
     pub merged: Vec<String>,
     /// Why it could not merge others.
     pub unmerged: Vec<String>,
+    /// The first line of the plan.
+    pub verdict: String,
+    /// The keys that are lost, or have lost material.
+    pub lost_keys: Vec<String>,
 }
 
 /// Carries out a restore. With a `format`, it shows the plan and the result.
@@ -150,7 +161,7 @@ pub async fn restore(
         return Err(Failure::new(format!("nothing was restored, because {end}"))
             .next("remove that cause, or restore without --refuse-losses"));
     }
-    if args.refuse_losses && plan.loses_keys() {
+    if args.refuse_losses && !plan.lost_keys().is_empty() {
         return Err(RestoreError::LosesKeys.into());
     }
     if args.refuse_losses && !plan.audit.damaged.is_empty() {
@@ -166,5 +177,7 @@ pub async fn restore(
         keys: plan.result.key_count() as u64,
         merged: plan.ends.merged.clone(),
         unmerged: plan.ends.unmerged.iter().map(ToString::to_string).collect(),
+        verdict: verdict::Verdict::of(args, store, &plan).to_string(),
+        lost_keys: plan.lost_keys().iter().map(ToString::to_string).collect(),
     })
 }

@@ -76,6 +76,14 @@ pub enum RestoreError {
 }
 
 impl RestoreError {
+    /// Names the file if it is damaged.
+    pub fn in_file(self, file: &std::path::Path) -> Failure {
+        match self {
+            Self::Snapshot(_) => Failure::from(self).about(file.display()),
+            other => other.into(),
+        }
+    }
+
     /// Returns what to do next.
     fn next(&self) -> Option<&'static str> {
         Some(match self {
@@ -100,7 +108,8 @@ impl RestoreError {
                  --recovery-key"
             }
             Self::OtherRecoveryKey { .. } => {
-                "pass that key, or another snapshot: the files of a key show its fingerprint"
+                "pass that key, or another snapshot: the files of a key show its fingerprint. To go back \
+                 across a change of the key, give --recovery-key once for each"
             }
             Self::NotPinned | Self::NotSignedByCa => {
                 "pass the Region's CA file, from the time of the snapshot or from when the key was \
@@ -111,7 +120,8 @@ impl RestoreError {
             }
             Self::NotAFile(_) => "save it to a file first",
             Self::DomainKey { .. } | Self::SealedSource { .. } => {
-                "also pass the root of another node: --roots-of FILE"
+                "also pass the root of another node: --roots-of FILE. A snapshot also opens with the \
+                 recovery key of its time, as a further --recovery-key"
             }
             Self::OfRehearsal => "restore a snapshot of the real Region",
             Self::LosesKeys => {

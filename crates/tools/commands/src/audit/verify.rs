@@ -107,7 +107,11 @@ pub async fn verify(connect: &ConnectArgs, args: VerifyArgs) -> Result<(), Failu
     let failed: Vec<_> = failed
         .map(|(node, result)| format!("the trail of node {node} is {}", status(result)))
         .collect();
-    let complete = args.strictness.report(&gaps);
+    let complete = args.strictness.report(&gaps).map_err(|failure| {
+        failure.next(
+            "check each member with --node, and each former one with --directory, or omit --strict",
+        )
+    });
     if failed.is_empty() {
         return complete;
     }

@@ -89,13 +89,22 @@ impl Report {
             warnings
                 .push("no recovery key opens the snapshot, so it is lost with the nodes' roots");
         }
+        // A job copies the audit records after its snapshot, so a busy Region can have such keys.
+        if !self.copy.lost_keys.is_empty() {
+            warnings.push(
+                "a restore would lose the keys or the newest material in KeysLost. Unless they are newer \
+                 than the last backup, the store lacks its end",
+            );
+        }
         let mut fields = vec![
+            ("Verdict", json!(self.copy.verdict)),
             ("Snapshot", json!(self.copy.location)),
             ("Region", json!(self.copy.header.region)),
             ("Taken", json!(format_time(self.copy.header.taken_ms))),
             ("AgeSeconds", json!(self.age.as_secs())),
             ("HistoriesMerged", json!(self.copy.merged)),
             ("Keys", json!(keys)),
+            ("KeysLost", json!(self.copy.lost_keys)),
             ("MaterialsPassed", json!(passed)),
             ("RemovedLeftovers", json!(removed_leftovers)),
             ("Passed", json!(problems.is_empty())),

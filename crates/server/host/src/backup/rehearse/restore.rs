@@ -41,6 +41,8 @@ pub struct Copy {
     pub keys: u64,
     pub merged: Vec<String>,
     pub unmerged: Vec<String>,
+    pub verdict: String,
+    pub lost_keys: Vec<String>,
 }
 
 /// What the child prints. An error is its message and its hint.
@@ -144,6 +146,7 @@ async fn restore(connect: &ConnectArgs, args: &RehearseArgs, task: Task) -> Resu
     }
     let Outcome { restored, base: (header, location) } =
         restore.run(connect, None, &directory).await?;
-    let (keys, merged, unmerged) = (restored.keys, restored.merged, restored.unmerged);
-    Ok(Copy { location: named.unwrap_or(location), header, keys, merged, unmerged })
+    let keyward_node::Restored { keys, merged, unmerged, verdict, lost_keys } = restored;
+    let location = named.unwrap_or(location);
+    Ok(Copy { location, header, keys, merged, unmerged, verdict, lost_keys })
 }

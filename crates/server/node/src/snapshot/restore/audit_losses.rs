@@ -10,7 +10,7 @@ use keyward_audit::{
     ChainHash, ChainHead, Filter, Order, RealFiles, Verification, event_time, node_of,
 };
 use keyward_model::{KeyId, NodeId};
-use keyward_state::State;
+use keyward_state::{Place, State};
 use serde_json::Value;
 
 use super::sources::{Origin, Sources};
@@ -54,6 +54,8 @@ const RESTRICTIONS: [&str; 24] = [
 pub struct Trail {
     directory: PathBuf,
     known_until_ms: i64,
+    /// Whether its node had left before the backup, and no source has it either.
+    is_earlier: bool,
     /// What its node has committed, according to the backup and the sources.
     heads: Vec<ChainHead>,
 }
@@ -67,6 +69,8 @@ pub struct AuditLosses {
     pub newest_ms: Option<i64>,
     /// The trails that are damaged or were changed, with the first problem of each.
     pub damaged: BTreeMap<PathBuf, String>,
+    /// The same for nodes that had left before the backup. Their records cannot show a later change.
+    pub damaged_earlier: BTreeMap<PathBuf, String>,
     /// Keys that were created, and that the restored Region does not know.
     pub keys: BTreeSet<KeyId>,
     /// Keys that got material which the restored Region lacks, with the time of the last one.
@@ -83,7 +87,7 @@ pub struct AuditLosses {
 pub fn trails(
     (backup, backup_ms): (&State, i64),
     sources: &Sources,
-    stores: &[Vec<PathBuf>],
+    stores: &[Vec<(NodeId, PathBuf)>],
 ) -> Vec<Trail> {
     let ends = sources.with_origins().map(|(state, origin)| match origin {
         Origin::Snapshot { taken_ms } => (state, *taken_ms),
@@ -106,7 +110,8 @@ pub fn trails(
         let chains = witnesses.iter().filter_map(|state| state.audit_chains().get(&node?));
         let heads = chains.flat_map(|chain| &chain.heads);
         let heads = heads.map(|it| ChainHead { sequence: it.sequence, hash: ChainHash(it.hash) });
-        Trail { known_until_ms: known_until(node) + margin_ms, directory, heads: heads.collect() }
+        let known_until_ms = known_until(node) + margin_ms;
+        Trail { known_until_ms, is_earlier: false, directory, heads: heads.collect() }
     };
     let own = sources.with_origins().filter_map(|(state, origin)| {
         let Origin::Directory(data) = origin else { return None };
@@ -117,11 +122,17 @@ pub fn trails(
     let states: Vec<&State> = std::iter::once(backup).chain(sources.states()).collect();
     let mut trails: Vec<Trail> = own.collect();
     for stored in stores {
-        let nodes: Vec<_> = stored.iter().map(node_in).collect();
-        trails.extend(stored.iter().zip(&nodes).map(|(directory, node)| {
+        trails.extend(stored.iter().map(|(node, directory)| {
             // After a start from old disks, a node has several chains, and a head may belong to any.
-            let is_only_chain = nodes.iter().filter(|other| *other == node).count() == 1;
-            trail(directory.clone(), 0, if is_only_chain { &states } else { &[] })
+            let is_only_chain = stored.iter().filter(|(other, _)| other == node).count() == 1;
+            let is_earlier = backup.was_removed(*node)
+                && states
+                    .iter()
+                    .all(|it| it.roots_of(*node).next().is_none() || backup.succeeds(it));
+            Trail {
+                is_earlier,
+                ..trail(directory.clone(), 0, if is_only_chain { &states } else { &[] })
+            }
         }));
     }
     trails
@@ -133,11 +144,12 @@ fn time_of(line: &str) -> Option<i64> {
 }
 
 impl AuditLosses {
-    /// Reads the end of each trail, and compares it with the `restored` state. Blocks.
-    pub fn find(trails: &[Trail], restored: &State) -> Self {
+    /// Reads the end of each trail, and compares it with the `restored` state. `whole` are the merged states
+    /// that lack none of their changes. Blocks.
+    pub fn find(trails: &[Trail], restored: &State, whole: &[State]) -> Self {
         let mut losses = Self::default();
         for trail in trails {
-            losses.read(trail, restored);
+            losses.read(trail, restored, whole);
         }
         // These were deleted on purpose.
         losses.keys = &losses.keys - &losses.deleted;
@@ -155,7 +167,7 @@ impl AuditLosses {
         off.chain(self.materials.keys().filter(|key| !has_replica(key))).copied().collect()
     }
 
-    fn read(&mut self, trail: &Trail, restored: &State) {
+    fn read(&mut self, trail: &Trail, restored: &State, whole: &[State]) {
         let filter = Filter { order: Order::NewestFirst, ..Filter::default() };
         let entries = match keyward_audit::read(Arc::new(RealFiles), &trail.directory, filter) {
             Ok(entries) => entries,
@@ -181,7 +193,11 @@ impl AuditLosses {
                 && let Ok(record) = serde_json::from_str::<Value>(&line)
                 && record["errorCode"].is_null()
             {
-                self.add(&record, time, time > trail.known_until_ms, restored);
+                // The record of a change that a state has can be later than that state, if a clock was wrong.
+                let place = record["additionalEventData"]["keyward"]["place"].as_str();
+                let place = place.and_then(Place::from_label);
+                let is_covered = place.is_some_and(|it| whole.iter().any(|one| one.includes(&it)));
+                self.add(&record, time, time > trail.known_until_ms && !is_covered, restored);
             }
         }
         if let Some(sequences) = sequences {
@@ -196,7 +212,7 @@ impl AuditLosses {
         match Verification::of_end(&RealFiles, &trail.directory, *read.start(), heads.collect()) {
             Ok(verified) => {
                 if let Some(finding) = verified.findings.first() {
-                    self.damaged.entry(trail.directory.clone()).or_insert(finding.to_string());
+                    self.note(trail, finding.to_string());
                 }
             }
             Err(error) => self.note_damage(trail, &error),
@@ -204,8 +220,12 @@ impl AuditLosses {
     }
 
     fn note_damage(&mut self, trail: &Trail, error: &keyward_audit::ReadError) {
-        let why = || keyward_model::describe(error);
-        self.damaged.entry(trail.directory.clone()).or_insert_with(why);
+        self.note(trail, keyward_model::describe(error));
+    }
+
+    fn note(&mut self, trail: &Trail, damage: String) {
+        let all = if trail.is_earlier { &mut self.damaged_earlier } else { &mut self.damaged };
+        all.entry(trail.directory.clone()).or_insert(damage);
     }
 
     /// Adds a successful change. `is_late` says that it came after the newest known state.

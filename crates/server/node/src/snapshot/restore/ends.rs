@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
 use keyward_model::KeyId;
-use keyward_snapshot::Header;
 use keyward_state::{JournalPosition, Place, State};
 
-use super::RestoreArgs;
 use super::sources::{Source, Sources};
+use super::{RestoreArgs, StoreContents};
 use crate::snapshot::content::open;
 use crate::snapshot::offline_hsm::OfflineHsm;
 use crate::snapshot::recovery::verify_signer;
@@ -68,47 +67,33 @@ pub struct Ends {
     pub contested: BTreeSet<KeyId>,
 }
 
-/// What the newest state so far knows about the signers of ends.
-struct Trust {
-    state: State,
-    /// Its authorities, including the former ones.
-    authorities: Vec<Vec<u8>>,
-}
-
-impl Trust {
-    fn of(state: &State, header: &Header) -> Self {
-        let authorities = header.authorities.iter().flat_map(hex::decode).collect();
-        Self { state: state.clone(), authorities }
-    }
-
-    /// Returns the header of a file, if its signer counts. A removed node knows the key of a former
-    /// authority, so that counts only for a state which the Region has merged before.
-    async fn check(&self, file: &Path) -> Result<Option<Header>, RestoreError> {
-        let reader = open(file, "checking the signature")?;
-        let header = reader.header().clone();
-        let trailer = RealEnv.blocking(move || reader.skip()).await?;
-        let is_vouched = header.standing().place().is_some_and(|it| self.state.includes(&it));
-        let current = self.state.region.iter().map(|facts| &facts.ca_certificate);
-        let mut signers = current.chain(self.authorities.iter().filter(|_| is_vouched));
-        let is_signed = signers.any(|it| verify_signer(&header, &trailer, it).is_ok());
-        Ok(is_signed.then_some(header))
-    }
+/// Returns whether a file's signer counts for `newest`, the newest state so far. A removed node knows the key of
+/// a former authority, so any but the present one counts only for a state which the Region has merged before.
+/// Such a file must still open, which needs a domain key.
+async fn is_trusted(file: &Path, newest: &State) -> Result<bool, RestoreError> {
+    let reader = open(file, "checking the signature")?;
+    let header = reader.header().clone();
+    let trailer = RealEnv.blocking(move || reader.skip()).await?;
+    let is_signed_by = |authority: &[u8]| verify_signer(&header, &trailer, authority).is_ok();
+    let is_vouched = header.standing().place().is_some_and(|it| newest.includes(&it));
+    let mut own = header.authorities.iter().flat_map(hex::decode).filter(|_| is_vouched);
+    Ok(newest.region.iter().any(|facts| is_signed_by(&facts.ca_certificate))
+        || own.any(|it| is_signed_by(&it)))
 }
 
 impl Ends {
     /// Adds to `sources` each end that neither they nor the backup include.
     pub async fn merge(
-        stored: &[StoredEnd],
+        store: Option<&StoreContents>,
         (args, offline_hsm): (&RestoreArgs, &OfflineHsm),
-        (backup, header): (&State, &Header),
+        backup: &State,
         sources: &mut Sources,
     ) -> Result<Self, RestoreError> {
+        let stored = store.map_or(&[][..], |store| &store.ends);
         let (mut ends, mut read) = (Self::default(), Vec::new());
-        let newest = args.later.newest.as_ref().zip(sources.all.get(args.tombstones.len()));
-        let mut trust = match newest {
-            Some((file, source)) => Trust::of(source.state(), open(file, "reading")?.header()),
-            None => Trust::of(backup, header),
-        };
+        let newest = args.later.newest.as_ref().and(sources.all.get(args.tombstones.len()));
+        let newest = newest.map(|source| source.state().clone());
+        let mut trust = newest.as_ref().unwrap_or(backup).clone();
         for end in stored.iter().filter(|it| !it.places.iter().any(|at| backup.includes(at))) {
             if let Some(passed) = end.places.iter().find(|at| sources.have_passed(at)) {
                 ends.passed.push(passed.position);
@@ -120,14 +105,15 @@ impl Ends {
                 continue;
             };
             let source = async {
-                let Some(header) = trust.check(file).await? else { return Ok(None) };
-                let source = Source::read(offline_hsm, (file, false), backup.region_id()).await?;
-                Ok::<_, RestoreError>(Some((header, source)))
+                if !is_trusted(file, &trust).await? {
+                    return Ok(None);
+                }
+                Source::read(offline_hsm, (file, false), backup.region_id()).await.map(Some)
             };
             match source.await {
-                Ok(Some((header, source))) => {
+                Ok(Some(source)) => {
                     if end.is_newest {
-                        trust = Trust::of(source.state(), &header);
+                        trust = source.state().clone();
                     }
                     read.push(((end, flaw), source));
                 }
@@ -144,7 +130,8 @@ impl Ends {
                 ),
             }
         }
-        let newest = newest.map(|(_, source)| source.state().clone());
+        let all = Vec::from_iter(stored.iter().chain(store.iter().flat_map(|it| &it.snapshots)));
+        let forks = forks(&all, offline_hsm, backup, sources).await;
         let mut rivals: Vec<State> = read.iter().map(|(_, it)| it.state().clone()).collect();
         match &newest {
             Some(newest) => rivals.push(newest.clone()),
@@ -155,6 +142,7 @@ impl Ends {
         for (end, source) in read {
             ends.add(end, source, &rivals, sources);
         }
+        sources.all.extend(forks);
         // What the operator has named decides by itself.
         let named = &sources.all[..args.tombstones.len()];
         ends.contested.retain(|key| {
@@ -188,6 +176,32 @@ impl Ends {
     fn leave(&mut self, end: &StoredEnd, why: String) {
         self.unmerged.push(Unmerged { name: end.name.clone(), is_newest: end.is_newest, why });
     }
+}
+
+/// Returns the stored states at which the backup and a sibling of it have parted. They show which of the two
+/// has changed a key. Without them, a key that differs comes back disabled, so one that cannot be read is no loss.
+async fn forks(
+    stored: &[&StoredEnd],
+    offline_hsm: &OfflineHsm,
+    backup: &State,
+    sources: &Sources,
+) -> Vec<Source> {
+    let mut found = Vec::new();
+    for sibling in sources.states().filter(|it| !it.succeeds(backup) && !backup.succeeds(it)) {
+        // An earlier state would not do: one sibling may have put back what that state had.
+        let is_shared = |at: &Place| backup.parts_at(sibling, at);
+        let Some(end) = stored.iter().find(|end| end.places.first().is_some_and(is_shared)) else {
+            continue;
+        };
+        if let FetchedEnd { file: Some(file), flaw: None } = (end.fetch)().await
+            && let Ok(true) = is_trusted(&file, backup).await
+            && let Ok(source) = Source::read(offline_hsm, (&file, false), backup.region_id()).await
+            && source.state().place().is_some_and(|at| is_shared(&at))
+        {
+            found.push(Source { members: Default::default(), ..source });
+        }
+    }
+    found
 }
 
 /// Returns the keys that `state` has deleted, although it does not succeed a rival that has them.

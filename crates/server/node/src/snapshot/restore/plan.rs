@@ -46,6 +46,8 @@ pub struct Plan {
     pub last_change_ms: i64,
     /// Whether the backup rule was on in the newest state.
     pub had_backup_rule: bool,
+    /// The stores to which that state was backed up, if the restore was given fewer.
+    pub more_stores: Vec<String>,
     /// Whether the node's root exists already, but the snapshot does not list it.
     pub has_unlisted_root: bool,
 }
@@ -60,7 +62,8 @@ impl Plan {
         let header = args.header()?;
         let mut offline_hsm = open_hsm(connect, args, &header).await?;
         let reader = reopen(&args.file, &header, "verifying")?;
-        let backup = SnapshotContent::read(reader, &offline_hsm).await?;
+        let backup = SnapshotContent::read(reader, &offline_hsm).await;
+        let backup = backup.map_err(|error| error.in_file(&args.file))?;
         let facts = backup.state.region.clone().ok_or_else(|| {
             Failure::from_error(SnapshotError::Rows("they belong to no Region".to_owned()))
         })?;
@@ -77,13 +80,14 @@ impl Plan {
         let has_unlisted_root =
             offline_hsm.own.iter().any(|root| !backup.state.roots.contains_key(root));
         let mut sources = Sources::read(&offline_hsm, args, facts.region_id).await?;
-        let stored = store.map_or(&[][..], |store| &store.ends);
-        let ends =
-            Ends::merge(stored, (args, &offline_hsm), (&backup.state, &header), &mut sources);
-        let ends = ends.await?;
+        let ends = Ends::merge(store, (args, &offline_hsm), &backup.state, &mut sources).await?;
         let mut states: Vec<_> = sources.states().chain([&backup.state]).collect();
         sort_by_rank(&mut states, |state| (state.rank(), state.time));
         let had_backup_rule = states.last().is_some_and(|state| state.journal().is_required);
+        let recorded = states.last().into_iter().flat_map(|state| state.store_records());
+        let recorded = BTreeSet::from_iter(recorded.filter(|it| !it.is_lost).map(|it| &it.store));
+        let is_fewer = store.is_some_and(|store| store.count < recorded.len());
+        let more_stores = Vec::from_iter(recorded.into_iter().filter(|_| is_fewer).cloned());
         let mut in_doubt = &ends.contested - &BTreeSet::from_iter(args.resurrect.iter().copied());
         for source in sources.all.iter_mut().filter(|_| args.later.newest.is_some()) {
             let changed = source.content.go_back_to(&backup.state, &args.later.undo);
@@ -118,6 +122,8 @@ impl Plan {
         let incomplete = (sources.with_origins())
             .find(|(_, origin)| matches!(origin, Origin::Incomplete))
             .map(|(state, _)| state.journal().head());
+        let whole = sources.with_origins().filter(|it| !matches!(it.1, Origin::Incomplete));
+        let whole = Vec::from_iter(whole.map(|it| it.0).chain([&backup.state]).cloned());
         let hsm = Arc::clone(&offline_hsm.hsm);
         let resurrect: Vec<_> = args.resurrect.iter().chain(&ends.contested).copied().collect();
         let work_out = move || -> Result<Self, Failure> {
@@ -136,7 +142,7 @@ impl Plan {
                 .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
             let (mut result, mut ended) =
                 preview_restore(state, &changes).map_err(Failure::from_error)?;
-            let mut audit = AuditLosses::find(&trails, &result);
+            let mut audit = AuditLosses::find(&trails, &result, &whole);
             audit.damaged.extend(unread.map(|(url, why)| (url.into(), why)));
             changes.disabled = &audit.keys_to_disable(&result) | &in_doubt;
             if !changes.disabled.is_empty() {
@@ -154,19 +160,19 @@ impl Plan {
                 ends,
                 last_change_ms,
                 had_backup_rule,
+                more_stores,
                 has_unlisted_root,
             })
         };
         Ok((RealEnv.blocking(work_out).await?, offline_hsm))
     }
 
-    /// Returns whether keys or key material are known to be lost.
-    pub fn loses_keys(&self) -> bool {
+    /// Returns the keys that are known to be lost, or to have lost material.
+    pub fn lost_keys(&self) -> BTreeSet<KeyId> {
         let (merged, audit) = (&self.ended.merged, &self.audit);
-        !(merged.lost_keys.is_empty()
-            && merged.lost_materials.is_empty()
-            && audit.keys.is_empty()
-            && audit.materials.is_empty())
+        let of_materials = merged.lost_materials.keys().map(|(key, _)| key);
+        let in_sources = merged.lost_keys.keys().chain(of_materials);
+        in_sources.chain(&audit.keys).chain(audit.materials.keys()).copied().collect()
     }
 }
 

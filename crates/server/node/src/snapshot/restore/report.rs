@@ -147,7 +147,9 @@ impl Report<'_> {
             _ if !audit.damaged.is_empty() => {
                 "incomplete: a trail is damaged or was changed; see the warnings".to_owned()
             }
-            _ if self.store.is_some_and(|store| !store.unread_records.is_empty()) => {
+            _ if self.store.is_some_and(|store| !store.unread_records.is_empty())
+                || !audit.damaged_earlier.is_empty() =>
+            {
                 "incomplete: older records cannot be read; see the warnings".to_owned()
             }
             Some(newest) if audit.trails == 1 => format!("1 trail, which ends at {newest}"),
@@ -276,6 +278,13 @@ impl Report<'_> {
   2. Connect to it:    {connect}
   3. Add more nodes:   keyward cluster invite    (with empty data directories: the lost nodes are rejected)"
         );
+        if self.store.is_some() || result.journal().is_required {
+            let key = match result.recovery_key {
+                Some(_) => "",
+                None => "   (first: keyward recovery-key set FILE.pub)",
+            };
+            outln!("  4. Back it up again: keyward backup run --follow --to STORE{key}");
+        }
     }
 }
 

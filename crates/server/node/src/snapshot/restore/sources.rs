@@ -66,7 +66,7 @@ impl Source {
     ) -> Result<Self, RestoreError> {
         let source = if path.is_dir() {
             let directory = data_directory(path);
-            RealEnv.blocking(move || read_directory(directory, region_id)).await?
+            RealEnv.blocking(move || read_directory(directory, Some(region_id))).await?
         } else {
             read_snapshot(offline_hsm, (path, has_gaps), region_id).await?
         };
@@ -132,10 +132,15 @@ pub fn opens(hsm: &Hsm, secret: SourceSecret<'_>) -> bool {
     }
 }
 
-fn read_directory(directory: PathBuf, region_id: [u8; 16]) -> Result<Source, RestoreError> {
+/// Without `region_id`, any Region will do.
+pub fn read_directory(
+    directory: PathBuf,
+    region_id: Option<[u8; 16]>,
+) -> Result<Source, RestoreError> {
     let mut source = None;
     let read = read_stopped_stores::<RealEnv>(&directory, &mut |rows, unapplied| {
-        if RegionSummary::read(rows)?.map(|summary| summary.region.region_id) != Some(region_id) {
+        let found = RegionSummary::read(rows)?.map(|summary| summary.region.region_id);
+        if region_id.is_some() && found != region_id {
             return Err(io::Error::other(OTHER_REGION));
         }
         source = Some(RestoreSource::read(rows, unapplied)?);

@@ -14,20 +14,21 @@ pub enum Verdict {
     /// Nothing shows a loss, but there may have been later keys.
     CompleteUntil(i64),
     /// Keys, material or revocations are known to be missing, or a history is.
-    WithLosses,
+    WithLosses(i64),
 }
 
 impl Verdict {
     pub fn of(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) -> Self {
-        if plan.loses_keys()
+        if !plan.lost_keys().is_empty()
             || args.later.with_gaps.is_some()
             || !plan.ends.unmerged.is_empty()
             || !plan.audit.restrictions.is_empty()
         {
-            return Self::WithLosses;
+            return Self::WithLosses(plan.last_change_ms);
         }
-        let is_store_read =
-            store.is_some_and(|it| it.newest_ms.is_some() && it.unread_snapshots.is_empty());
+        let is_store_read = store
+            .is_some_and(|it| it.newest_ms.is_some() && it.unread_snapshots.is_empty())
+            && plan.more_stores.is_empty();
         match plan.had_backup_rule && is_store_read && plan.audit.damaged.is_empty() {
             true => Self::Complete(plan.last_change_ms),
             false => Self::CompleteUntil(plan.last_change_ms),
@@ -39,7 +40,7 @@ impl Verdict {
         match self {
             Self::Complete(_) => "complete",
             Self::CompleteUntil(_) => "complete-until",
-            Self::WithLosses => "with-losses",
+            Self::WithLosses(_) => "with-losses",
         }
     }
 }
@@ -57,9 +58,11 @@ impl fmt::Display for Verdict {
                 "Complete up to {}: later keys and revocations, if there were any, may be missing.",
                 format_time(ms)
             ),
-            Self::WithLosses => {
-                f.write_str("With losses: see the fields that end in Lost, and the warnings.")
-            }
+            Self::WithLosses(ms) => write!(
+                f,
+                "With losses: the last change in the sources is from {}, and the plan says what is missing.",
+                format_time(ms)
+            ),
         }
     }
 }

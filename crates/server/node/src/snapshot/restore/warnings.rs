@@ -25,6 +25,12 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
              merged. The lists have the lost ones only as far as later parts or audit records show them."
         ));
     }
+    if let Some((trail, why)) = plan.audit.damaged_earlier.first_key_value() {
+        let (count, trail) = (plan.audit.damaged_earlier.len(), trail.display());
+        warnings.push(format!(
+            "{count} audit trails of nodes that left before the backup are damaged. The first: {trail}: {why}."
+        ));
+    }
     if let Some(store) = store {
         warnings.extend(store.guesses.iter().cloned());
         let old = store.unread_records.iter().filter(|(_, is_recent)| !is_recent);
@@ -37,6 +43,13 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
                     .push(format!("{} {what} were not read. The first: {first}.", causes.len()));
             }
         }
+    }
+    if !plan.more_stores.is_empty() {
+        warnings.push(format!(
+            "The Region was backed up to {}. Each of these may be the only one with some keys, so pass \
+             all that are left as --from.",
+            plan.more_stores.join(" and ")
+        ));
     }
     let unmerged = plan.ends.unmerged.iter();
     warnings.extend(unmerged.map(|end| format!("KEYS AND REVOCATIONS MAY BE LOST: {end}.")));
@@ -106,21 +119,19 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let known_until =
         (!std::ptr::eq(newest, &plan.backup.state) && !has_gaps).then(|| newest.date());
     let source = match known_until {
-        Some(_) => {
-            if args.tombstones.is_empty() {
-                "the last change in the store"
-            } else {
-                "the last change that --merge shows"
-            }
-        }
+        Some(_) => "the last change in the sources",
         None if has_gaps => "later parts are lost",
         None => "the end of the backup",
     };
     let unknown = format!(
         "Revocations after {} ({source}) are not known here. Certificates, principals, access keys, \
-         grants, policies and keys that were revoked or disabled since then work again. Repeat any \
-         that are listed as RevocationsLost, and look for others in the audit trail.",
-        format_time(known_until.unwrap_or(result.date()).0)
+         grants, policies and keys that were revoked or disabled since then work again. {}",
+        format_time(known_until.unwrap_or(result.date()).0),
+        match plan.audit.restrictions.is_empty() {
+            true => "Look for any in the audit trail, and repeat them.",
+            false =>
+                "Repeat those that are listed as RevocationsLost, and look for others in the audit trail.",
+        }
     );
     let tombstones = format!(
         "Linked Regions send their deletions of access keys and IAM entities again only for \
@@ -143,22 +154,32 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         (
             result.journal().is_required,
             "The backup rule is on. Until `keyward backup run --follow` runs for the restored Region, \
-             it creates no key, and the material in KeysMerged and KeyMaterialsMerged only decrypts.",
+             it creates no key.",
+        ),
+        (
+            result.journal().is_required && !ended.merged.materials.is_empty(),
+            "Until then, the key material that was merged only decrypts.",
         ),
         (
             args.later.newest.is_some(),
             "What was deleted, revoked or disabled after --at stays so. A key whose policy or tags were \
-             changed since has the earlier ones, and is disabled. An IAM entity in EntitiesChangedLater \
-             is as it was last, with all that it has gained. --undo NAME takes back every later change \
-             of one of these. The later keys in KeysMerged keep their last policy, grants and aliases, \
-             so check them.",
+             changed since has the earlier ones, and is disabled. --undo NAME takes back every later \
+             change of one key, access key, principal or IAM entity.",
+        ),
+        (
+            args.later.newest.is_some() && !ended.changed_entities.is_empty(),
+            "An IAM entity in EntitiesChangedLater is as it was last, with all that it has gained.",
+        ),
+        (
+            args.later.newest.is_some() && !ended.merged.keys.is_empty(),
+            "The later keys in KeysMerged keep their last policy, grants and aliases, so check them.",
         ),
         (
             !ended.merged.closed_keys.is_empty(),
             "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \
              state, policy, tags or deletion, because their newest material, state or policy is lost, or because \
              --at has taken back a change. Check each one \
-             before you enable it, and rotate those that are also in KeyMaterialsLost.",
+             before you enable it, and rotate any whose material is lost.",
         ),
         (
             ended.has_exposed_secrets,
@@ -169,8 +190,11 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         (
             has_replaced_authority,
             "The Region's certificate authority was replaced after the backup, and the former one is \
-             back. Give linked Regions a new peer bundle. If it may be in the wrong hands, run \
-             `keyward secrets replace`.",
+             back. If it may be in the wrong hands, run `keyward secrets replace`.",
+        ),
+        (
+            has_replaced_authority && result.peer_regions().next().is_some(),
+            "Give linked Regions a new peer bundle.",
         ),
         (
             ended.changed_guards,
