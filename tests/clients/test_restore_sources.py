@@ -51,8 +51,9 @@ def test_a_restore_is_not_complete_without_each_store_of_the_region(binary, tmp_
     with protected(binary, tmp_path) as site:
         with site.job.following():
             site.enable_rule()
-        site.job("run", "--to", "second")
-        site.job("run")
+            with site.job.following("--to=second"):
+                encrypt_with_new_key(site)
+            encrypt_with_new_key(site)
     (tmp_path / "unmounted").mkdir()
     plan = ["restore", "--dry-run", f"--recovery-key={site.recovery_key}", "--config=new.toml", "--data=new"]
     plan += ["--address=127.0.0.1:1", "--from", site.job.store]
@@ -109,3 +110,17 @@ def test_a_damaged_trail_of_an_earlier_history_is_no_loss_and_a_rehearsal_names_
     shutil.copytree(site.job.store / "audit", tmp_path / "earlier/audit", dirs_exist_ok=True)
     rehearsed = site.job("rehearse", "--from=earlier", f"--recovery-key={site.recovery_key}")
     assert rehearsed["KeysLost"] == [key] and rehearsed["Verdict"].startswith("With losses")
+
+
+def test_an_end_that_the_region_knows_of_is_a_loss_without_its_store(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site(f"snapshot save {tmp_path}/early")
+        encrypt_with_new_key(site)
+        end = site.job("run", "--to=other")["Snapshot"].rsplit("/")[-1]
+        site.restore(tmp_path / "early")
+        site.job("run", "--to=other")
+        site.job("run")
+    with site.restored() as (report, _):
+        assert (report["Verdict"], report["HistoriesNotMerged"]) == ("with-losses", [end])
+    with site.restored("--from other --refuse-losses") as (report, _):
+        assert report["HistoriesMerged"] == [end]

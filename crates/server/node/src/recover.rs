@@ -52,11 +52,11 @@ impl RecoverArgs {
 }
 
 /// Returns the stopped node, if `--lost` names every other one. Without `--lost`, it only shows what would
-/// be lost. `summary` says whether it shows that in any case.
+/// be lost. `is_in_place` is false if a store will be restored instead, which then shows its own plan.
 async fn confirm(
     args: &RecoverArgs,
     format: Format,
-    summary: bool,
+    is_in_place: bool,
 ) -> Result<Option<(StoppedNode, String)>, Failure> {
     let node = StoppedNode::open(&args.node.config).await?;
     node.check_lost_majority()?;
@@ -71,8 +71,8 @@ async fn confirm(
     }
     let others: BTreeSet<NodeId> =
         found.members.keys().copied().filter(|node| *node != me).collect();
-    if summary || args.lost.is_empty() {
-        print_summary(format, me, found, &others);
+    if is_in_place || args.lost.is_empty() {
+        print_summary(format, me, found, &others, is_in_place);
     }
     let named: BTreeSet<NodeId> = args.lost.iter().copied().collect();
     let expected = others.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
@@ -120,7 +120,13 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
     Ok(())
 }
 
-fn print_summary(format: Format, me: NodeId, found: &StoresSummary, others: &BTreeSet<NodeId>) {
+fn print_summary(
+    format: Format,
+    me: NodeId,
+    found: &StoresSummary,
+    others: &BTreeSet<NodeId>,
+    is_in_place: bool,
+) {
     let seconds = found.time.0.div_euclid(1000);
     let time = date(Some(&prost_types::Timestamp { seconds, nanos: 0 }));
     let addresses: Vec<String> = others
@@ -143,6 +149,20 @@ fn print_summary(format: Format, me: NodeId, found: &StoresSummary, others: &BTr
             ],
         );
         return;
+    }
+    if !is_in_place {
+        return outln!(
+            "The Region would be restored on this machine, as a new node, from the store and the disk of node {me}:
+  last entry      {} of term {}
+  last change     {time}
+Lost permanently: {}{}
+What may be lost: every change that neither of them has. Run this command on every survivor, without --lost. Recover
+on the node whose last entry has the highest term and, among those, the highest number.",
+            found.last.0,
+            found.last.1,
+            addresses.join(", "),
+            incomplete_voter_change(found),
+        );
     }
     outln!(
         "Node {me} would become the only member, with the data on its disk:

@@ -147,7 +147,7 @@ impl RestoreError {
             }
             Self::Source { .. } => {
                 "keep that source as it is, because it may be the only copy of some keys. Correct \
-                 --merge, or pass another node's data directory"
+                 its path, or pass another node's data directory"
             }
             Self::Snapshot(_) | Self::MultiRegion(_) | Self::Io { .. } => {
                 return None;

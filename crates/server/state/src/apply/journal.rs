@@ -24,8 +24,8 @@ use crate::tx::Tx;
 fn urgency(table: Table, key: &[u8]) -> Urgency {
     match (table, key) {
         (Table::Meta, META_JOURNAL | META_USAGE | META_CLOCK)
-        | (Table::Meta, META_LAST_BACKUP | META_RETENTIONS | META_STORES) => Urgency::Later,
-        (Table::Meta, META_COUNTERS | META_KEY_USES_SINCE)
+        | (Table::Meta, META_LAST_BACKUP | META_RETENTIONS) => Urgency::Later,
+        (Table::Meta, META_COUNTERS | META_KEY_USES_SINCE | META_STORES)
         // A session, which a restore ends anyway.
         | (Table::AccessKeys, [b'A', b'S', b'I', b'A', ..]) => Urgency::WithOthers,
         _ => table.urgency(),

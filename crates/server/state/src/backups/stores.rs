@@ -64,6 +64,10 @@ impl State {
 impl Tx<'_> {
     pub(crate) fn record_store(&mut self, record: &StoreRecord, passed: &[JournalPosition]) {
         let mut all = self.state.store_records().to_vec();
+        // A restore from one store must know of the others.
+        if !all.is_empty() && all.iter().all(|it| it.store != record.store) {
+            self.await_this_change();
+        }
         all.retain(|it| (&it.store, &it.job) != (&record.store, &record.job));
         all.push(record.clone());
         all.drain(..all.len().saturating_sub(RECORDS_MAX));

@@ -130,8 +130,6 @@ impl Ends {
                 ),
             }
         }
-        let all = Vec::from_iter(stored.iter().chain(store.iter().flat_map(|it| &it.snapshots)));
-        let forks = forks(&all, offline_hsm, backup, sources).await;
         let mut rivals: Vec<State> = read.iter().map(|(_, it)| it.state().clone()).collect();
         match &newest {
             Some(newest) => rivals.push(newest.clone()),
@@ -142,7 +140,13 @@ impl Ends {
         for (end, source) in read {
             ends.add(end, source, &rivals, sources);
         }
-        sources.all.extend(forks);
+        ends.leave_reported(backup, sources);
+        if newest.is_none() {
+            let all =
+                Vec::from_iter(stored.iter().chain(store.iter().flat_map(|it| &it.snapshots)));
+            let forks = forks(&all, offline_hsm, backup, sources).await;
+            sources.all.extend(forks);
+        }
         // What the operator has named decides by itself.
         let named = &sources.all[..args.tombstones.len()];
         ends.contested.retain(|key| {
@@ -170,6 +174,27 @@ impl Ends {
         match flaw {
             Some(flaw) => self.leave(end, flaw),
             None => self.merged.push(end.name.clone()),
+        }
+    }
+
+    /// Notes the ends that a job has reported to the Region, and that no source has.
+    fn leave_reported(&mut self, backup: &State, sources: &Sources) {
+        let states = || sources.states().chain([backup]);
+        let is_last =
+            |state: &&State| !states().any(|it| it.succeeds(state) && !state.succeeds(it));
+        for record in states().filter(is_last).flat_map(State::store_records) {
+            for (name, place) in &record.unmerged {
+                let is_known =
+                    self.unmerged.iter().any(|it| it.name == *name) || self.merged.contains(name);
+                if !is_known
+                    && !sources.have_passed(place)
+                    && !states().any(|it| it.includes(place))
+                {
+                    let why =
+                        format!("a job has found it in {}, but no source has it", record.store);
+                    self.unmerged.push(Unmerged { name: name.clone(), is_newest: false, why });
+                }
+            }
         }
     }
 

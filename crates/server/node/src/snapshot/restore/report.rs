@@ -129,7 +129,7 @@ impl Report<'_> {
     }
 
     fn store_check(&self) -> String {
-        let Some(store) = self.store else { return "not checked: pass --store".to_owned() };
+        let Some(store) = self.store else { return "not checked: no source is a store".to_owned() };
         match store.newest_ms {
             Some(_) if !store.unread_snapshots.is_empty() => {
                 "incomplete: some snapshots cannot be read; see the warnings".to_owned()
@@ -154,7 +154,7 @@ impl Report<'_> {
             }
             Some(newest) if audit.trails == 1 => format!("1 trail, which ends at {newest}"),
             Some(newest) => format!("{} trails, of which the last ends at {newest}", audit.trails),
-            None => "not checked: neither --store nor --merge has audit records".to_owned(),
+            None => "not checked: no source has audit records".to_owned(),
         }
     }
 
@@ -225,7 +225,7 @@ impl Report<'_> {
     fn print_notes(&self) {
         if self.plan.changes.later.is_empty() && self.store.is_none() && !self.args.rehearsal {
             outln!(
-                "\nWithout --store or --merge, keys that were created after the backup are missing, \
+                "\nWithout a store or a later source, keys that were created after the backup are missing, \
                  and keys that were deleted after it are back."
             );
         }
