@@ -3,12 +3,15 @@
 import pytest
 from follow_support import protected
 from history_support import Site
+from marks import Caller
 from parity.access import allow, deny, policy, root, trust
 from support import ACCOUNT, REGION, Regions
+from test_access_commands import find
+from test_all_calls import WithCertificate
 
 IAM = f"arn:aws:iam::{ACCOUNT}"
 GUARDED = "AssumeRole CreateGrant RevokeGrant UpdateAlias DisableKey TagResource PutRolePolicy SetQuota"
-GUARDED += " ApplyQuotaProfile RetireGrant ScheduleKeyDeletion AttachGroupPolicy"
+GUARDED += " ApplyQuotaProfile RetireGrant ScheduleKeyDeletion AttachGroupPolicy UntagUser CreatePolicyVersion"
 
 
 @pytest.fixture(scope="module")
@@ -84,6 +87,17 @@ def test_a_tag_is_shown_with_its_present_value(site):
     assert status(site, request) == "Void"
     [record] = site.records("TagResource", '"replaced"', "restricted")
     assert record["additionalEventData"]["keyward"]["replaced"] == {"tag env": "test"}
+
+
+def test_a_review_shows_what_iam_will_really_do(site):
+    by_api = Caller(WithCertificate(site, site.admin.name))
+    by_api("iam", "CreateUser", {"UserName": "tagged", "Tags.member.1.Key": "team", "Tags.member.1.Value": "a"})
+    answer = by_api("iam", "UntagUser", {"UserName": "tagged", "TagKeys.member.1": "TEAM"})
+    assert changes(site, find(r"approval id (\w{16})", answer))["tag TEAM"] == ("a", None)
+    arn = site.admin("policy create versioned -", stdin=policy(allow("kms:Decrypt")))["Arn"]
+    answer = by_api("iam", "CreatePolicyVersion", {"PolicyArn": arn, "PolicyDocument": policy(deny("kms:Decrypt"))})
+    review = site.second(f"approval show {find(r'approval id (.{16})', answer)}")["Review"]
+    assert review["Policies"] == [] and "changes no access" in str(review["Changes"])
 
 
 def test_a_new_member_voids_the_requests_for_a_group_and_waiting_ones_come_first(site):

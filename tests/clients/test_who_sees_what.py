@@ -229,6 +229,8 @@ def test_a_narrow_link_cannot_tell_the_alias_of_a_local_key_from_a_missing_one(w
         errors = [narrow.fails(command.format(it)).replace(it, "") for it in names]
         assert len({re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}\W", "", it) for it in errors}) == 1, errors
         assert world.local.split("/")[1] not in errors[0]
+    for key in [world.local, uuid.uuid4()]:
+        assert "names only replicated keys" in narrow.fails(f"key describe {key}")
 
 
 def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):
@@ -250,6 +252,11 @@ def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):
         other(f"principal disable {arn}")
         wait_until(lambda: (OTHER_REGION, "disabled") in changes(OTHER_ACCOUNT))
         assert changes(OTHER_ACCOUNT)[0] == (OTHER_REGION, "created") and changes(ACCOUNT) == []
+
+        other("service register storage.example")
+        other("service restrict storage.example --unrestricted")
+        for auditor in auditors.values():
+            wait_until(lambda it=auditor: re.search(r"entityArn[^,]*storage", str(events(it, "SynchronizeIdentity"))))
 
         site(f"quota set --account {OTHER_ACCOUNT} --limit 100000/day")
         [event] = events(auditors[OTHER_ACCOUNT], "SetQuota")

@@ -234,16 +234,23 @@ fn resources(event: &mut Json) {
 /// Returns the first event, and a copy for each other account whose key or role the call has used.
 fn events(record: Json) -> Vec<Json> {
     let mut event = converted(record);
-    let owners = match Audience::stored(&event).map(|it| it.others) {
-        Some(Others::Owners(owners)) => owners.into_iter().flatten().collect(),
+    let audience = Audience::stored(&event);
+    let owners = match audience.as_ref().map(|it| &it.others) {
+        Some(Others::Owners(owners)) => owners.iter().flatten().copied().collect(),
         Some(_) => Vec::new(),
         None => owners_in_earlier_exports(&event),
     };
     if !owners.is_empty() {
         event["sharedEventID"] = derived_id(&event, "shared");
     }
-    let copies =
-        Vec::from_iter(owners.into_iter().map(|it| account::view(&event, it, Reader::Owner)));
+    let copy = |owner: AccountId| {
+        let mut copy = account::view(&event, owner, Reader::Owner);
+        if let Some(audience) = &audience {
+            account::hide_other_keys(&mut copy, &owner.to_string(), Reader::Owner, audience);
+        }
+        copy
+    };
+    let copies = Vec::from_iter(owners.into_iter().map(copy));
     [event].into_iter().chain(copies).collect()
 }
 

@@ -49,6 +49,11 @@ impl Filter {
                 "'{text:.200}' is no principal: pass a whole ARN, such as arn:aws:iam::111122223333:user/dev"
             )));
         }
+        if [&self.token.issuer, &self.token.subject].iter().any(|it| it.as_deref() == Some("")) {
+            return Err(KmsError::validation(
+                "an issuer or a subject is empty: pass a whole one, or omit it",
+            ));
+        }
         match self.error.as_deref().filter(|name| !is_error(name)) {
             Some(name) => Err(KmsError::validation(format!(
                 "'{name:.80}' is no error: pass a whole name, such as AccessDenied or DisabledException"

@@ -131,7 +131,8 @@ mod tests {
         let state = State::default();
         for rpc in RPCS.iter().filter(|rpc| rpc.subject != Subject::Unguarded) {
             let (operation, account) = (rpc.name, AccountId::NONE);
-            let asked = Asked { operation, parameters, account, is_of_operator: true };
+            let asked =
+                Asked { operation, parameters, account, is_of_operator: true, requester: None };
             assert!(!state.effects(&asked).is_empty(), "{operation}");
         }
     }

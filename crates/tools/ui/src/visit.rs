@@ -69,12 +69,17 @@ impl Visit {
 
     /// Fails if the address has another parameter than these, which may be a mistyped filter.
     pub fn check_filters(&self, known: &[&str]) -> Result<(), Problem> {
-        let mut names = self.query.0.iter().map(|(name, _)| name.as_str());
-        match names.find(|name| !name.starts_with('_') && !known.contains(name)) {
-            Some(name) => Err(Problem::invalid(format!("This page has no filter '{name:.80}'."))
-                .next(format!("It takes {}.", known.join(", ")))),
-            None => Ok(()),
+        let names = Vec::from_iter(self.query.0.iter().map(|(name, _)| name.as_str()));
+        for (at, name) in names.iter().enumerate().filter(|(_, name)| !name.starts_with('_')) {
+            if !known.contains(name) {
+                return Err(Problem::invalid(format!("This page has no filter '{name:.80}'."))
+                    .next(format!("It takes {}.", known.join(", "))));
+            }
+            if names[..at].contains(name) {
+                return Err(Problem::invalid(format!("The filter {name} is given twice.")));
+            }
         }
+        Ok(())
     }
 
     /// Returns a field of the form as it was sent, or an empty text. Browsers send a line break as

@@ -63,6 +63,8 @@ const MEMBERS: &[(&str, &[Reader])] = &[
 /// Further members that the accounts see which an event of this name affects.
 const OF_EVENTS: &[(&str, &str)] = &[
     ("SetServiceScope", "requestParameters/principal"),
+    ("SealBreakGlass", "requestParameters/threshold"),
+    ("OpenBreakGlass", "requestParameters/reason"),
     ("SetQuota", "requestParameters"),
     ("DeleteQuota", "requestParameters"),
     ("SetBudget", "requestParameters"),
@@ -124,7 +126,12 @@ pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Opti
 }
 
 /// A caller learns only of the keys that it was allowed to use, and an owner only of its own.
-fn hide_other_keys(event: &mut Json, account: &str, reader: Reader, audience: &Audience) {
+pub(super) fn hide_other_keys(
+    event: &mut Json,
+    account: &str,
+    reader: Reader,
+    audience: &Audience,
+) {
     let is_allowed = |owner: &Json| {
         let owner = owner.as_str().and_then(|id| id.parse().ok());
         reader == Main && owner.is_some_and(|it| audience.reader(it) == Some(Owner))

@@ -189,6 +189,16 @@ pub(crate) fn parameters_of(
             }
             Member::Texts(texts) => format!("{texts:?}"),
             Member::Tags(tags) => format!("{tags:?}"),
+            Member::Constraints(all) if is_json => {
+                let maps = [
+                    ("EncryptionContextSubset", &all.encryption_context_subset),
+                    ("EncryptionContextEquals", &all.encryption_context_equals),
+                ];
+                let maps = maps.into_iter().filter(|(_, map)| !map.is_empty());
+                let maps = maps.map(|(name, map)| (name, serde_json::json!(map)));
+                let source = all.source_arn.as_deref().map(|arn| ("SourceArn", arn.into()));
+                serde_json::Value::from_iter(maps.chain(source)).to_string()
+            }
             Member::Constraints(constraints) => {
                 // Earlier binaries compare this text, and have no such field.
                 let text = format!("{constraints:?}");

@@ -238,15 +238,24 @@ impl CallContext<'_> {
             .map_err(|error| self.denial_of_link(&name, is_source).unwrap_or(error))
     }
 
-    /// An alias of a key that a link does not name must look like one that does not exist.
+    /// A key or an alias that a link does not name must look like one that does not exist. A missing
+    /// multi-Region key may be on its way.
     #[cold]
     fn denial_of_link(&self, name: &KeyName<'_>, is_source: bool) -> Option<KmsError> {
-        if !name.alias || !name.text.contains("alias/") {
-            return None;
-        }
-        let key = self.resolver().find(name).ok().flatten();
-        let why = self.requester.key_reach().denial(self.state, key.map(|key| &key.id))?;
-        Some(self.requester.denied(self.action(is_source), name.text, &format!("because {why}")))
+        let found = self.resolver().find(name);
+        let id = name.text.rsplit_once(":key/").map_or(name.text, |(_, id)| id).parse::<KeyId>();
+        let resource = match id {
+            Ok(id) if found.is_err() && !id.is_multi_region() => {
+                key_arn(self.region, self.requester.account(), id)
+            }
+            Err(_) if name.alias && name.text.contains("alias/") => name.text.to_owned(),
+            _ => return None,
+        };
+        let why = self
+            .requester
+            .key_reach()
+            .denial(self.state, found.ok().flatten().map(|key| &key.id))?;
+        Some(self.requester.denied(self.action(is_source), &resource, &format!("because {why}")))
     }
 
     /// Checks the operation on one key. `is_source` is true for the key of a ciphertext, and

@@ -17,7 +17,7 @@ pub(super) struct Named {
 enum Row {
     Principal(PrincipalArn),
     Entity(AccountId, String),
-    AccessKey(AccountId, String),
+    AccessKey(PrincipalArn, String),
     Authority([u8; 32]),
 }
 
@@ -30,7 +30,7 @@ pub(super) fn named_by(command: &Command, state: &State) -> Option<(Region, Vec<
                 HomeRow::Entity(arn, _) => Row::Entity(account_in(arn)?, arn.clone()),
                 HomeRow::Principal(arn, _) => Row::Principal(arn.clone()),
                 HomeRow::AccessKey(id, _) => {
-                    Row::AccessKey(state.access_key(id)?.principal.account(), id.clone())
+                    Row::AccessKey(state.access_key(id)?.principal.clone(), id.clone())
                 }
                 HomeRow::Authority(fingerprint, _) => Row::Authority(*fingerprint),
             })
@@ -49,7 +49,7 @@ pub(super) fn named_by(command: &Command, state: &State) -> Option<(Region, Vec<
     let entities = entities.iter().map(|it| (it.home, Row::Entity(it.account, it.arn.clone())));
     let keys = access_keys.iter().map(|it| &it.view).filter(|it| it.session.is_none());
     let keys = keys
-        .map(|it| (it.replication.home_id, Row::AccessKey(it.principal.account(), it.id.clone())));
+        .map(|it| (it.replication.home_id, Row::AccessKey(it.principal.clone(), it.id.clone())));
     let authorities = authorities.iter().map(|it| (it.home_id, Row::Authority(it.fingerprint)));
     let all = principals.chain(entities).chain(keys).chain(authorities);
     Some((from.clone(), all.map(|(home, row)| Named { home, row }).collect()))
@@ -64,6 +64,13 @@ impl Named {
             Row::AccessKey(_, id) => state.access_key(id).map(|it| it.active),
             Row::Authority(it) => state.authority(it, &self.home).map(|it| it.is_trusted()),
         }
+    }
+
+    fn revoked(&self, state: &State) -> usize {
+        let Row::Principal(arn) = &self.row else { return 0 };
+        let all =
+            state.principal_of(&self.home, arn).into_iter().flat_map(|it| it.certificates.values());
+        all.filter(|it| it.revoked).count()
     }
 
     fn change(&self, before: &State, after: &State) -> Option<&'static str> {
@@ -81,6 +88,7 @@ impl Named {
             (Some(_), None) => Some("deleted"),
             (Some(true), Some(false)) => Some("disabled"),
             (Some(false), Some(true)) => Some("enabled"),
+            _ if self.revoked(after) > self.revoked(before) => Some("certificate revoked"),
             _ => differs.then_some("changed"),
         }
     }
@@ -97,7 +105,9 @@ impl Named {
                     link.is_none() && (is_operator || arn.kind() == EntityKind::Service),
                 )
             }
-            Row::Entity(account, _) | Row::AccessKey(account, _) => (*account, false),
+            // A service belongs to no account, and acts in all.
+            Row::Entity(account, _) => (*account, *account == AccountId::NONE),
+            Row::AccessKey(owner, _) => (owner.account(), owner.kind() == EntityKind::Service),
             Row::Authority(_) => {
                 let named = link.map(|it| Audience::affecting(it.accounts.iter().copied()));
                 return Some(named.unwrap_or(Audience::everybody()));
@@ -120,6 +130,10 @@ impl<E: Env> RegionLinks<E> {
             else {
                 continue;
             };
+            let owner = match &named.row {
+                Row::AccessKey(owner, _) => Some(owner.clone()),
+                _ => None,
+            };
             let (member, name) = match named.row {
                 Row::Principal(arn) => ("principalArn", arn.to_string()),
                 Row::Entity(_, arn) => ("entityArn", arn),
@@ -127,7 +141,9 @@ impl<E: Env> RegionLinks<E> {
                 Row::Authority(fingerprint) => ("fingerprint", hex::encode(fingerprint)),
             };
             let details = [("region", from.as_str()), (member, &name), ("change", change)];
-            let details = details.map(|(member, text)| (member, Value::Str(text)));
+            let details =
+                details.into_iter().chain(owner.as_ref().map(|it| ("ownerArn", it.as_str())));
+            let details = Vec::from_iter(details.map(|(member, text)| (member, Value::Str(text))));
             let now = self.host.node.record_time();
             self.host.audit.event_for((&audience, None), "SynchronizeIdentity", now, "", &details);
         }

@@ -137,7 +137,7 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         let is_of_operator = ctx.requester.identity.is_operator();
         replaced_by(
             ctx.state,
-            &Asked { operation, parameters, account: ctx.account, is_of_operator },
+            &Asked { operation, parameters, account: ctx.account, is_of_operator, requester: None },
         )
     }
 

@@ -255,7 +255,10 @@ impl<E: Env> Kind<E> for Call {
         let parameters = &parameters;
         let (operation, account) =
             (self.request.operation().name(), self.caller.principal.account());
-        replaced_by(attempt.state, &Asked { operation, parameters, account, is_of_operator: false })
+        replaced_by(
+            attempt.state,
+            &Asked { operation, parameters, account, is_of_operator: false, requester: None },
+        )
     }
 
     async fn execute(

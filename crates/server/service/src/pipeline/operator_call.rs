@@ -83,6 +83,7 @@ impl RpcCall<'_, '_> {
             parameters,
             account: AccountId::NONE,
             is_of_operator: true,
+            requester: None,
         })
     }
 }

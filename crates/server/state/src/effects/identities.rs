@@ -13,6 +13,15 @@ fn trust_of(role: &Entity) -> Effect<'_> {
     Effect::kept("trust policy", role.trust.as_ref().map(|it| it.document.text()))
 }
 
+/// The names of IAM's tags ignore case.
+fn tag_of<'a>(entity: &'a Entity, name: &str) -> Option<&'a String> {
+    let mut all = entity.tags.iter();
+    entity
+        .tags
+        .get(name)
+        .or_else(|| all.find(|it| it.0.to_lowercase() == name.to_lowercase()).map(|it| it.1))
+}
+
 /// Returns the effect on whether a list has an item.
 fn membership<'a>(what: String, is_in: bool, joins: bool) -> Effect<'a> {
     let text = |is_in| Some(if is_in { "yes" } else { "no" });
@@ -99,16 +108,16 @@ impl State {
                 let texts = asked.parameters.iter().filter_map(|(name, key)| {
                     Some((key.as_str(), given_value(asked, name.strip_suffix(".Key")?)))
                 });
-                all.extend(texts.map(|(key, new)| {
-                    Effect::new(format!("tag {key}"), target.tags.get(key), new)
-                }));
+                all.extend(
+                    texts.map(|(key, new)| {
+                        Effect::new(format!("tag {key}"), tag_of(target, key), new)
+                    }),
+                );
             }
             Write::Untag => {
                 let keys = asked.items("tagKeys");
                 all.extend(
-                    keys.map(|key| {
-                        Effect::new(format!("tag {key}"), target.tags.get(key), NOTHING)
-                    }),
+                    keys.map(|key| Effect::new(format!("tag {key}"), tag_of(target, key), NOTHING)),
                 );
             }
             Write::Attach | Write::Detach => {
@@ -139,6 +148,10 @@ impl State {
                     version(target.default_version),
                     Some("the new one"),
                 ));
+            }
+            Write::AddVersion => {
+                let what = "further version, which is not the default and changes no access";
+                all.push(Effect::new(what, NOTHING, given("policyDocument")));
             }
             Write::SetDefaultVersion => {
                 all.push(Effect::new(
@@ -188,7 +201,6 @@ impl State {
             | Write::Delete
             | Write::PutInline
             | Write::DeleteInline
-            | Write::AddVersion
             | Write::CreateAccessKey
             | Write::UpdateAccessKey
             | Write::DeleteAccessKey => {}
@@ -261,7 +273,8 @@ impl State {
                     Some(scope) => {
                         let context =
                             scope.context_name.iter().map(|name| format!("contextName {name}"));
-                        list(scope.operations.iter().cloned().chain(context)).unwrap_or_default()
+                        let named = list(scope.operations.iter().cloned().chain(context));
+                        named.unwrap_or("the default operations".to_owned())
                     }
                     None => "unrestricted".to_owned(),
                 });
@@ -290,16 +303,20 @@ fn standing(state: &State, asked: &Asked<'_>) -> Option<&'static str> {
     })
 }
 
+fn power_of<'a>(state: &'a State, arn: Option<&str>) -> Vec<Effect<'a>> {
+    let entity = arn.and_then(|arn| state.entity(&state.region_id(), arn));
+    entity.map(|it| policies_of(state, it)).unwrap_or_default()
+}
+
 pub(super) fn principal<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
     let after = match asked.operation {
         "DisablePrincipal" => "disabled".to_owned(),
         _ => list(["enabled"].into_iter().chain(asked.items("kinds"))).unwrap_or_default(),
     };
-    vec![Effect::new(
-        asked.parameter("arn").unwrap_or("principal"),
-        standing(state, asked),
-        Some(after),
-    )]
+    let arn = asked.parameter("arn").unwrap_or("principal");
+    let mut all = vec![Effect::new(arn, standing(state, asked), Some(after))];
+    all.extend(power_of(state, Some(arn).filter(|_| asked.operation != "DisablePrincipal")));
+    all
 }
 
 pub(super) fn credential<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
@@ -310,7 +327,11 @@ pub(super) fn credential<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<
         let before = key.map(|it| {
             format!("{}, of {}", if it.active { "Active" } else { "Inactive" }, it.principal)
         });
-        return vec![Effect::new(format!("access key {id}"), before, asked.parameter("status"))];
+        let status = asked.parameter("status");
+        let mut all = vec![Effect::new(format!("access key {id}"), before, status)];
+        let enabled = key.filter(|_| status == Some("Active"));
+        all.extend(power_of(state, enabled.map(|it| it.principal.as_str())));
+        return all;
     }
     let holder = asked.parameter("arn").or(asked.parameter("userName")).unwrap_or("the requester");
     let mut all = Vec::from_iter(standing(state, asked).map(|it| Effect::kept(holder, Some(it))));
@@ -325,11 +346,10 @@ pub(super) fn credential<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<
         }
         None => Effect::new(format!("credential of {holder}"), NOTHING, Some("a further one")),
     });
-    let entity = match asked.parameter("arn") {
-        Some(arn) => state.entity(&state.region_id(), arn).map(|it| &**it),
-        None => state.named_entity(asked, EntityKind::User),
+    let holder = match (asked.parameter("arn"), asked.parameter("userName")) {
+        (None, Some(_)) => state.named_entity(asked, EntityKind::User).map(|it| it.arn.as_str()),
+        (arn, _) => arn.or(asked.requester),
     };
-    let entity = entity.filter(|_| asked.parameter("serialNumber").is_none());
-    all.extend(entity.into_iter().flat_map(|it| policies_of(state, it)));
+    all.extend(power_of(state, holder.filter(|_| asked.parameter("serialNumber").is_none())));
     all
 }

@@ -42,12 +42,16 @@ pub(super) fn state<'a>(_: &'a State, asked: &Asked<'a>, key: &'a Key) -> Vec<Ef
 
 pub(super) fn deletion<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) -> Vec<Effect<'a>> {
     let days = asked.parameter("pendingWindowInDays").unwrap_or("30");
-    vec![
-        Effect::new(
-            "key state",
-            Some(key.state.name()),
-            Some(format!("PendingDeletion, for {days} days")),
+    let own = state.region.as_ref().map(|facts| &facts.region);
+    let is_primary = state.multi_region(&key.id).is_some_and(|row| row.primary() == own);
+    let after = match is_primary && state.regions_of(key).len() > 1 {
+        true => format!(
+            "PendingReplicaDeletion, and once no replica is left, PendingDeletion for {days} days"
         ),
+        false => format!("PendingDeletion, for {days} days"),
+    };
+    vec![
+        Effect::new("key state", Some(key.state.name()), Some(after)),
         Effect::kept("aliases", list(state.alias_names(key.id))),
         Effect::kept(
             "grants",

@@ -15,6 +15,8 @@ pub struct Asked<'a> {
     pub account: AccountId,
     /// Whether an operator calls.
     pub is_of_operator: bool,
+    /// The caller's ARN, in a request for approval.
+    pub requester: Option<&'a str>,
 }
 
 impl Approval {
@@ -23,7 +25,8 @@ impl Approval {
     pub fn asked(&self) -> Asked<'_> {
         let Self { operation, parameters, is_of_operator, .. } = self;
         let (account, is_of_operator) = (self.requester.arn.account(), *is_of_operator);
-        let own = Asked { operation, parameters, account, is_of_operator };
+        let requester = Some(self.requester.arn.as_str());
+        let own = Asked { operation, parameters, account, is_of_operator, requester };
         let chosen = own.parameter("account").filter(|_| is_of_operator);
         Asked { account: chosen.and_then(|id| id.parse().ok()).unwrap_or(account), ..own }
     }

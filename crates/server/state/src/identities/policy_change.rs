@@ -3,6 +3,7 @@
 use keyward_api::actions::{Action, Handler, Write};
 use keyward_api::request_review::Place;
 use keyward_model::EntityKind;
+use keyward_model::RegionVersion;
 
 use super::asked::Asked;
 use super::built_in::BUILT_IN_PREFIX;
@@ -93,6 +94,12 @@ impl State {
                 document,
             ),
             Write::PutInline | Write::DeleteInline => one(Place::Identity, inline(), document),
+            Write::AddVersion
+                if given("setAsDefault") != Some("true")
+                    && self.version() >= RegionVersion::VOID_REQUESTS =>
+            {
+                Vec::new()
+            }
             Write::AddVersion | Write::Detach => {
                 one(Place::Identity, text_of(given("policyArn")), document)
             }

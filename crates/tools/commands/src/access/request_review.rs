@@ -15,11 +15,14 @@ pub(super) fn print(review: &RequestReview) {
         let row = |it: &Change| {
             let after =
                 if it.before == it.after { Some("(the same)") } else { it.after.as_deref() };
-            vec![
-                json!(it.what),
-                json!(it.before.as_deref().unwrap_or(NONE)),
-                json!(after.unwrap_or(NONE)),
-            ]
+            // A JSON document, such as a policy, has no line break within a string, so this changes only its layout.
+            let on_one_line = |text: Option<&str>| match text.unwrap_or(NONE) {
+                text if serde_json::from_str::<serde_json::Map<_, _>>(text).is_ok() => {
+                    json!(Vec::from_iter(text.lines().map(str::trim)).join(" "))
+                }
+                text => json!(text),
+            };
+            vec![json!(it.what), on_one_line(it.before.as_deref()), on_one_line(after)]
         };
         print_list(
             Format::Table,

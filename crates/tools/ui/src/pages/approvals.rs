@@ -199,6 +199,7 @@ pub(crate) async fn open_requests(visit: &Visit) -> Result<Markup, Problem> {
 
 pub(crate) async fn list(visit: &Visit) -> Outcome {
     let actor = visit.analyst()?;
+    visit.check_filters(&[AFTER])?;
     let mut found = fetch(actor, visit.param(AFTER), CALLS_PER_PAGE).await?;
     name_keys(visit, &mut found.approvals).await;
     let page = Page::new(Section::Approvals, "Approvals")
