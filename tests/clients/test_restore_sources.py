@@ -48,12 +48,11 @@ def test_the_record_of_a_change_that_the_backup_has_disables_no_key(binary, tmp_
 
 
 def test_a_restore_is_not_complete_without_each_store_of_the_region(binary, tmp_path):
-    with protected(binary, tmp_path) as site:
-        with site.job.following():
-            site.enable_rule()
-            with site.job.following("--to=second"):
-                encrypt_with_new_key(site)
+    with protected(binary, tmp_path) as site, site.job.following():
+        site.enable_rule()
+        with site.job.following("--to=second"):
             encrypt_with_new_key(site)
+        encrypt_with_new_key(site)
     (tmp_path / "unmounted").mkdir()
     plan = ["restore", "--dry-run", f"--recovery-key={site.recovery_key}", "--config=new.toml", "--data=new"]
     plan += ["--address=127.0.0.1:1", "--from", site.job.store]
