@@ -49,8 +49,8 @@ struct Follower {
     /// `None` until the first check.
     ends: Option<ChainEnds>,
     is_confirmed: bool,
-    /// Whether a part could not be stored. Another job may then be far ahead.
-    is_behind: bool,
+    /// The last change of a part whose write has failed. The store may have it, and another job may be far ahead.
+    unstored: Option<u64>,
     /// The parts since the last early snapshot, and their bytes.
     stored: (u64, usize),
     failed_reads: u32,
@@ -140,7 +140,7 @@ impl Job<'_> {
                 reached,
                 ends: None,
                 is_confirmed: false,
-                is_behind: false,
+                unstored: None,
                 stored: (0, 0),
                 failed_reads: 0,
                 reported: None,
@@ -170,6 +170,10 @@ impl Follower {
         loop {
             let next = RealEnv.boot_now() + PACE;
             let Some(bytes) = self.confirm_and_read(&client).await? else { return Ok(()) };
+            // The Region has lost the part that it gave before, and the store may have it.
+            if bytes.is_empty() && self.unstored.is_some() {
+                return Ok(());
+            }
             if !bytes.is_empty() {
                 let (part, mut reached) =
                     (Part::parse(bytes).map_err(Failure::from_error)?, self.reached.clone());
@@ -178,9 +182,10 @@ impl Follower {
                     errln!("warning: a new snapshot replaces a part, because {why}");
                     return Ok(());
                 }
-                // The Region may have started from disks that lack what the other job has stored. A run finds that out.
-                if std::mem::replace(&mut self.is_behind, true)
-                    && reached.lineage != self.reached.lineage
+                // The Region may have started from disks that lack what the store has. A run finds that out.
+                let last = reached.standing().number();
+                if let Some(failed) = self.unstored.replace(last)
+                    && (last < failed || reached.lineage != self.reached.lineage)
                 {
                     return Ok(());
                 }
@@ -189,7 +194,7 @@ impl Follower {
                 if !self.check_chain(&store, Some(name)).await? {
                     return Ok(());
                 }
-                (self.reached, self.is_confirmed, self.is_behind) = (reached, false, false);
+                (self.reached, self.is_confirmed, self.unstored) = (reached, false, None);
                 self.stored = (self.stored.0 + 1, self.stored.1 + part.bytes().len());
             }
             if self.reported.take().is_some() && job.connect.output == output::Format::Table {

@@ -31,8 +31,8 @@ pub(super) struct Job {
     cluster: Arc<Cluster>,
     store: Arc<Mutex<BackupStore>>,
     rng: SimRng,
-    /// Whether the last part could not be stored.
-    is_behind: bool,
+    /// The last change of a part whose write has failed.
+    unstored: Option<u64>,
 }
 
 impl Cluster {
@@ -68,7 +68,7 @@ impl Cluster {
 
 impl Job {
     pub fn new(cluster: &Arc<Cluster>, store: &Arc<Mutex<BackupStore>>, rng: SimRng) -> Self {
-        Self { cluster: Arc::clone(cluster), store: Arc::clone(store), rng, is_behind: false }
+        Self { cluster: Arc::clone(cluster), store: Arc::clone(store), rng, unstored: None }
     }
 
     pub async fn run(mut self) {
@@ -86,7 +86,10 @@ impl Job {
                     sleep(self.rng.between_ms(0, 3000)).await;
                 }
                 Ok(next) => reached = next,
-                Err(_) => sleep(self.rng.between_ms(20, 300)).await,
+                Err(why) => {
+                    self.store.lock().last_failure = why;
+                    sleep(self.rng.between_ms(20, 300)).await;
+                }
             }
         }
     }
@@ -104,7 +107,7 @@ impl Job {
         self.put(put).await?;
         self.compare(node).await?;
         let mut store = self.store.lock();
-        (store.runs, self.is_behind) = (store.runs + 1, false);
+        (store.runs, self.unstored) = (store.runs + 1, None);
         if store.has(&header) { Ok(header) } else { Err("the snapshot has vanished".to_owned()) }
     }
 
@@ -152,16 +155,19 @@ impl Job {
             Err(error) if error.code == ErrorCode::KMSInvalidStateException => return Ok(None),
             Err(error) => return Err(error.to_string()),
             Ok(Changes::NeedsSnapshot) => return Ok(None),
+            Ok(Changes::Nothing) if self.unstored.is_some() => return Ok(None),
             Ok(Changes::Nothing) => sleep(self.rng.between_ms(1, 10)).await,
             Ok(Changes::Part(bytes)) => {
                 let (part, before) = (Part::parse(bytes).expect("a part"), reached.clone());
                 reached.advance(&part).expect("the next part");
-                if std::mem::replace(&mut self.is_behind, true) && reached.lineage != before.lineage
+                let last = reached.standing().number();
+                if let Some(failed) = self.unstored.replace(last)
+                    && (last < failed || reached.lineage != before.lineage)
                 {
                     return Ok(None);
                 }
                 self.put(|store| store.parts.push(part)).await?;
-                self.is_behind = false;
+                self.unstored = None;
                 let store = self.store.lock();
                 if !store.has(&before) || !store.has(&reached) {
                     return Ok(None);

@@ -30,6 +30,8 @@ pub(super) struct BackupStore {
     pub archived: usize,
     /// How often a job has compared the Region with it, and stored a snapshot.
     pub runs: u64,
+    /// Why a job has last failed.
+    pub last_failure: String,
 }
 
 impl BackupStore {

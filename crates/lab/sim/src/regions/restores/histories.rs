@@ -208,7 +208,15 @@ impl Operator {
                 return Ok(());
             }
             if self.regions.world.now() > end {
-                return Err(format!("CHANGES ARE NOT STORED: the Region is at {place:?}"));
+                let ends = store.ends().into_iter().filter_map(|(_, stored)| stored.end.label());
+                return Err(format!(
+                    "CHANGES ARE NOT STORED: the Region is at {:?}, and the store ends at {:?} after {} new \
+                     runs. A job has last failed with: {}",
+                    place.and_then(|it| it.label()),
+                    Vec::from_iter(ends),
+                    store.runs.saturating_sub(self.runs_before),
+                    store.last_failure
+                ));
             }
         }
     }
