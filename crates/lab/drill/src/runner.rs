@@ -234,6 +234,8 @@ pub async fn run(
         drill.key.iter().map(|key| (key.name.get_ref().clone(), Arc::default())).collect();
     let (records, samples) = (CallRecords::default(), RegionSamples::default());
     final_checks::create_initial_ciphertexts(deployment, &sources, &ciphertexts, &records).await?;
+    // A program with a probe starts here, and may make its only call before it is ready.
+    let launched_ms = RealEnv.wall_now_ms();
     let generators = Generators::new(drill, deployment, &ciphertexts).await?;
     let mut scheduled = generators.scheduled_calls(duration, drill);
     let end = LoadEnd::new(duration);
@@ -271,7 +273,7 @@ pub async fn run(
         steps: &step_records,
     };
     let programs = futures_util::future::join_all(programs);
-    let seen = super::witness::watch(drill, deployment, began, &end);
+    let seen = super::witness::watch(drill, deployment, (launched_ms, began), &end);
     let (seen_programs, ..) = tokio::join!(seen, steps, progress.run(began, &end, print), programs);
     let duration = end.get();
     scheduled.retain(|(_, at_us)| *at_us < micros(duration));

@@ -41,13 +41,13 @@ pub fn mark_of(source: usize) -> String {
 pub async fn watch(
     drill: &Drill,
     deployment: &Deployment,
-    began: Duration,
+    (launched_ms, began): (i64, Duration),
     end: &LoadEnd,
 ) -> BTreeMap<usize, bool> {
     let programs = drill.load.iter().enumerate().filter(|(_, load)| load.program.is_some());
     let mut seen: BTreeMap<_, _> = programs.map(|(source, _)| (source, false)).collect();
     let now = || RealEnv.wall_now_ms() / 1000 - 1;
-    let mut searched = vec![now(); deployment.regions.len()];
+    let mut searched = vec![launched_ms / 1000 - 1; deployment.regions.len()];
     let mut is_last = false;
     while !is_last && seen.values().any(|is_seen| !is_seen) {
         is_last = RealEnv.timeout(INTERVAL, end.wait(began)).await.is_some();
