@@ -53,7 +53,19 @@ pub async fn events(connect: &ConnectArgs, args: EventsArgs) -> Result<(), Failu
     let client = connect.operator_or_caller()?;
     let mut search = AccountEvents::new(&client, request, args.newest, limit);
     let mut printed = 0;
-    while let Some(event) = with_spinner("waiting for the Region", search.next()).await? {
+    // A Region without services rejects an unknown name by itself.
+    let rejected = |error: keyward_client::DetailedError| match (
+        Failure::from(error),
+        filter.check_unmatched(),
+    ) {
+        (failure, Err(unknown)) if failure.code() == Some("ValidationException") => {
+            not_understood(unknown)
+        }
+        (failure, _) => failure,
+    };
+    while let Some(event) =
+        with_spinner("waiting for the Region", search.next()).await.map_err(rejected)?
+    {
         match format {
             Format::Table => print_row(&event),
             Format::Json => print_line(&event),
