@@ -169,8 +169,6 @@ bugs! {
     SharesRaisedFirst "shares-raised-first"
     /// A node whose lease has ended gives the tokens of its share to the next leader.
     LapsedTokensReturned "lapsed-tokens-returned"
-    /// Under a small rate, busy nodes take the whole quota from each other in turn.
-    SharesKeepMoving "shares-keep-moving"
     /// The token bucket of a restarted node is full.
     RestartedBucketFull "restarted-bucket-full"
     /// A node requests more tokens of a small rate than calls wait for, and lets the rest expire.

@@ -122,12 +122,6 @@ impl QuotaSettings {
         }
     }
 
-    /// Returns the smallest shared rate of any run.
-    pub(crate) fn with_small_shares() -> Self {
-        let shared = Limit { window: Window::Second, limit: 40, burst: 30 };
-        Self { shared, ..Self::with_whole_bursts() }
-    }
-
     fn new(rng: &mut SimRng) -> Self {
         let a_second = |limit, burst| Limit { window: Window::Second, limit, burst };
         let shared = rng.pick(&[40, 40, 60, 90, 150]);

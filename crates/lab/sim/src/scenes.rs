@@ -81,8 +81,6 @@ pub enum Scene {
     UnreachableHolder,
     /// A new leader takes a share from a node whose lease has ended.
     LapsedShare,
-    /// Five nodes share a small rate, and all get more calls than their shares admit.
-    BusyNodes,
     /// After heavy load, a caller stays below its quota, but sends its calls in bunches.
     BelowQuota,
     /// The leader dies under a quota, and its successor has to be elected twice.
@@ -147,7 +145,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 49] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -162,7 +160,6 @@ impl Scene {
         Self::SlowDisk,
         Self::UnreachableHolder,
         Self::LapsedShare,
-        Self::BusyNodes,
         Self::BelowQuota,
         Self::SecondElection,
         Self::LateGrant,
@@ -218,7 +215,6 @@ impl Scene {
             Self::SlowDisk => "slow-disk",
             Self::UnreachableHolder => "unreachable-holder",
             Self::LapsedShare => "lapsed-share",
-            Self::BusyNodes => "busy-nodes",
             Self::BelowQuota => "below-quota",
             Self::SecondElection => "second-election",
             Self::LateGrant => "late-grant",
@@ -271,10 +267,7 @@ impl Scene {
     /// scene needs.
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
-            Self::EarlyFence
-            | Self::MinorityFollower
-            | Self::LateTransferVote
-            | Self::BusyNodes => 5,
+            Self::EarlyFence | Self::MinorityFollower | Self::LateTransferVote => 5,
             Self::HalfRemoved
             | Self::UncommittedRemoval
             | Self::UncommittedLearner
@@ -288,9 +281,6 @@ impl Scene {
             }
             Self::BelowQuota | Self::SecondElection | Self::LapsedShare => {
                 Plan { quota_settings: Some(QuotaSettings::with_whole_bursts()), ..plan }
-            }
-            Self::BusyNodes => {
-                Plan { quota_settings: Some(QuotaSettings::with_small_shares()), ..plan }
             }
             Self::MissedDeletion => Plan {
                 deletions: Deletions::ClockAdvanced,
@@ -357,7 +347,6 @@ impl Scene {
                 context.an_unreachable_holder(quota_callers).await
             }
             (Self::LapsedShare, Some(quota_callers)) => context.a_lapsed_share(quota_callers).await,
-            (Self::BusyNodes, Some(quota_callers)) => context.five_busy_nodes(quota_callers).await,
             (Self::BelowQuota, Some(quota_callers)) => {
                 quota_callers.must_not_be_throttled(&mut context.rng).await;
                 Some(())
@@ -368,7 +357,6 @@ impl Scene {
             (
                 Self::UnreachableHolder
                 | Self::LapsedShare
-                | Self::BusyNodes
                 | Self::BelowQuota
                 | Self::SecondElection,
                 None,

@@ -67,18 +67,6 @@ impl SceneContext {
         Some(())
     }
 
-    /// Each node throttles only a few calls in a second. Together they must still admit the whole rate.
-    pub(super) async fn five_busy_nodes(
-        &mut self,
-        quota_callers: &Arc<QuotaCallers>,
-    ) -> Option<()> {
-        while let Some(spare) = self.sim.cluster.next_spare() {
-            self.join(spare, true).await?;
-        }
-        quota_callers.must_get_shared_quota(&self.sim.cluster.members()).await;
-        Some(())
-    }
-
     /// The leader dies, and its successor loses the other node for a moment. The leader after that
     /// cannot tell from the log that the first one holds no lease. Callers must still get their
     /// quota at once.

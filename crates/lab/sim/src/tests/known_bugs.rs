@@ -195,7 +195,6 @@ const FOUND: &[Case] = &[
     staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, "MORE THAN THE QUOTA"),
     staged(Bug::FormerLeaderNotAsked, Scene::SecondElection, "LESS THAN THE QUOTA"),
     staged(Bug::LapsedTokensReturned, Scene::LapsedShare, "MORE THAN THE QUOTA"),
-    staged(Bug::SharesKeepMoving, Scene::BusyNodes, "LESS THAN THE QUOTA"),
     staged(Bug::SmallQuotaInAdvance, Scene::BelowQuota, "THROTTLED BELOW THE QUOTA"),
     staged(Bug::ThrottlesWithoutAsking, Scene::BelowQuota, "THROTTLED BELOW THE QUOTA"),
     staged(Bug::SignatureNotVerified, Scene::FaultyStores, "AN INVALID SIGNATURE"),

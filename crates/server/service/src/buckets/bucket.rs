@@ -19,10 +19,6 @@ use super::throttle_error::ThrottleError;
 
 /// Demand is measured over at least this time.
 const MEASUREMENT_MIN: Duration = Duration::from_millis(20);
-
-/// A measurement of a shared rate goes on until it has this many calls, or has taken this long.
-const MEASURED_CALLS_MIN: u64 = 6;
-const MEASUREMENT_MAX: Duration = Duration::from_millis(500);
 /// A call that waits for the leader's response tries again after this time, because the request may
 /// have been lost.
 const WAITER_RETRY_AFTER: Duration = Duration::from_millis(60);
@@ -242,9 +238,9 @@ impl Bucket {
 
     /// Counts a throttled call, and returns its error.
     pub(crate) fn reject(&self, exhausted: Exhausted, now: Duration) -> KmsError {
-        let state = self.state.load();
-        self.shortage.throttled(now, state.limit.limit);
+        self.shortage.throttled(now);
         self.throttled.fetch_add(1, Ordering::Relaxed);
+        let state = self.state.load();
         state.throttle_error.error(&state.limit, exhausted.retry_after)
     }
 
@@ -379,7 +375,7 @@ impl Bucket {
         if state.definition != definition || state.limit.is_prepaid() {
             return;
         }
-        self.shortage.granted(now, state.limit.limit);
+        self.shortage.granted(now);
         if share.is_none() {
             self.set_leader_empty(EMPTY_SHARE_RETRY_AFTER, now);
         }
@@ -497,19 +493,11 @@ impl Bucket {
         let ended = self.ended();
         let offered = ended + self.waiters.load(Ordering::Relaxed);
         let elapsed = now.saturating_sub(sync.measured_at);
-        let calls = offered.saturating_sub(sync.ended_at_measurement);
-        let rate_of = |calls: u64| {
-            let rate = u128::from(calls) * 1_000_000_000 / elapsed.max(MEASUREMENT_MIN).as_nanos();
-            u64::try_from(rate).unwrap_or(u64::MAX)
-        };
-        // Shares would follow the noise of a few calls. Those only limit what the rate can be.
-        let is_noisy = calls < MEASURED_CALLS_MIN && elapsed < MEASUREMENT_MAX;
-        let is_shared = !self.state.load().limit.is_prepaid() && !on(Bug::SharesKeepMoving);
-        if is_noisy && is_shared && elapsed >= MEASUREMENT_MIN && sync.demand > 0 {
-            return sync.demand.min(rate_of(calls + 1));
-        }
         if elapsed >= MEASUREMENT_MIN || sync.demand == 0 {
-            sync.demand = rate_of(calls);
+            let calls =
+                u128::from(offered.saturating_sub(sync.ended_at_measurement)) * 1_000_000_000;
+            let rate = calls / elapsed.max(MEASUREMENT_MIN).as_nanos();
+            sync.demand = u64::try_from(rate).unwrap_or(u64::MAX);
             (sync.measured_at, sync.ended_at_measurement) = (now, ended);
         }
         sync.demand

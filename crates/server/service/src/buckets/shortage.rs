@@ -8,23 +8,10 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyward_env::sabotage::{Bug, on};
-
 /// How long a node relies on what it has learned about the tokens of the other nodes.
 const VALID_FOR: Duration = Duration::from_millis(250);
-/// Under a small rate, each node throttles only a few calls in a second. If the nodes forgot the shortage in
-/// between, they would take all tokens from each other in turn. So it holds while the rate refills this many.
-const VALID_FOR_TOKENS: u64 = 30;
 /// Throttled calls prolong a shortage at most this often, so that they rarely write.
 const PROLONG_INTERVAL: Duration = Duration::from_millis(10);
-
-fn valid_for(rate: u64) -> Duration {
-    match on(Bug::SharesKeepMoving) {
-        true => VALID_FOR,
-        false => VALID_FOR
-            .max(Duration::from_millis(VALID_FOR_TOKENS * 1000 / rate.max(VALID_FOR_TOKENS))),
-    }
-}
 
 /// A fact that holds until a time.
 #[derive(Default)]
@@ -64,11 +51,11 @@ impl Shortage {
         claims_all
     }
 
-    /// Notes the leader's response to the latest request. `rate` is that of the whole Region.
-    pub(super) fn granted(&self, now: Duration, rate: u64) {
+    /// Notes the leader's response to the latest request.
+    pub(super) fn granted(&self, now: Duration) {
         match self.has_claimed_all.load(Ordering::Relaxed) {
-            true => self.has_all.set(now + valid_for(rate)),
-            false => self.has_fair_part.set(now + valid_for(rate)),
+            true => self.has_all.set(now + VALID_FOR),
+            false => self.has_fair_part.set(now + VALID_FOR),
         }
     }
 
@@ -89,10 +76,9 @@ impl Shortage {
     }
 
     /// Notes a throttled call.
-    pub(super) fn throttled(&self, now: Duration, rate: u64) {
-        let end = now + valid_for(rate);
-        if !self.is_throttling.holds(end - PROLONG_INTERVAL) {
-            self.is_throttling.set(end);
+    pub(super) fn throttled(&self, now: Duration) {
+        if !self.is_throttling.holds(now + VALID_FOR - PROLONG_INTERVAL) {
+            self.is_throttling.set(now + VALID_FOR);
         }
     }
 }

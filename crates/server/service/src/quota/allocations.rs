@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
 use keyward_quota::{
     BucketId, Ledger, Limit, RATE_TOKEN_LIFETIME, RateCell, Share, WindowUse, divide_share,
@@ -98,17 +97,7 @@ impl SharedBucket {
             .keys()
             .chain(self.demand.keys())
             .map(|node| (*node, self.demand.get(node).map_or(0, |(rate, _)| *rate)));
-        let demand: BTreeMap<NodeId, u64> = demand.collect();
-        let mut targets = divide_share(self.total, &demand);
-        // A claim of all tokens leaves the busy nodes their rates, which would refill nowhere on the way.
-        if demand.values().any(|it| *it == Demand::ALL) && !on(Bug::SharesKeepMoving) {
-            for (node, held) in
-                self.shares.iter().filter(|(node, _)| (1..Demand::ALL).contains(&demand[node]))
-            {
-                targets.entry(*node).and_modify(|target| target.rate = target.rate.max(held.rate));
-            }
-        }
-        targets
+        divide_share(self.total, &demand.collect())
     }
 }
 
