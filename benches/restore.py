@@ -121,8 +121,7 @@ def compare_in_turns(name: str, base: Callable[[], Cost], other: Callable[[], Co
         ratio = statistics.median(ratios)
         shown = f"{after:.1f} s against {before:.1f} s; {ratio:.2f} x ({min(ratios):.2f} to {max(ratios):.2f})"
         if limit := limits.get(what):
-            # Equal builds would miss a limit on the median in every second run.
-            met.append(report(f"{name}: {what}", shown, f"lowest {limit}", min(ratios) <= limit))
+            met.append(report(f"{name}: {what}", shown, f"median {limit}", ratio <= limit))
         else:
             report(f"{name}: {what}", shown)
     return all(met)
