@@ -9,18 +9,36 @@ use keyward_model::{AccountId, AliasName, KeyId};
 
 use super::keys::MergedKeys;
 use super::revocations::EndedAccess;
-use super::timeline::KeyVersions;
+use super::timeline::{KeyVersion, KeyVersions};
 use crate::keys::grants::Grant;
 use crate::keys::rows::{Alias, Key};
 use crate::tx::Tx;
 
 /// The aliases that the restored Region gets.
 #[derive(Default)]
-pub(super) struct Aliases(BTreeMap<(AccountId, AliasName), Arc<Alias>>);
+pub(super) struct Aliases<'a>(BTreeMap<(AccountId, AliasName), Claim<'a>>);
 
-impl Aliases {
-    /// Adds the aliases of a key. If two keys claim a name, the later change wins.
-    pub fn add(&mut self, versions: &KeyVersions<'_>, report: &mut MergedKeys) {
+/// An alias, and the version of its key that has it.
+struct Claim<'a> {
+    holder: KeyVersion<'a>,
+    alias: Arc<Alias>,
+}
+
+impl Claim<'_> {
+    fn has_replaced(&self, other: &Self) -> bool {
+        self.alias.updated > other.alias.updated
+            && self.holder.state.may_have_had(other.holder.state, other.alias.updated)
+    }
+
+    /// If siblings have both changed an alias, the higher rank wins.
+    fn wins_over(&self, other: &Self) -> bool {
+        self.has_replaced(other) || !other.has_replaced(self) && self.holder.at > other.holder.at
+    }
+}
+
+impl<'a> Aliases<'a> {
+    /// Adds the aliases of a key.
+    pub fn add(&mut self, versions: &KeyVersions<'a>, report: &mut MergedKeys) {
         let all = versions.heads.iter();
         for (holder, alias) in
             all.flat_map(|it| it.state.aliases_of(it.key).into_iter().map(move |one| (it, one)))
@@ -30,15 +48,16 @@ impl Aliases {
                 head.state.alias(slot.0, &slot.1).is_none()
                     && (head.at > holder.at || head.state.may_have_had(holder.state, alias.updated))
             });
+            let claim = Claim { holder: *holder, alias };
             match self.0.entry(slot) {
                 entry if is_deleted => drop(report.changed_aliases.insert(entry.key().clone())),
-                Entry::Vacant(entry) => drop(entry.insert(alias)),
+                Entry::Vacant(entry) => drop(entry.insert(claim)),
                 Entry::Occupied(mut entry) => {
-                    if entry.get().target != alias.target {
+                    if entry.get().alias.target != claim.alias.target {
                         report.changed_aliases.insert(entry.key().clone());
                     }
-                    if entry.get().updated < alias.updated {
-                        entry.insert(alias);
+                    if claim.wins_over(entry.get()) {
+                        entry.insert(claim);
                     }
                 }
             }
@@ -87,16 +106,16 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn merge_aliases(&mut self, Aliases(wanted): Aliases, report: &mut MergedKeys) {
+    pub(super) fn merge_aliases(&mut self, Aliases(wanted): Aliases<'_>, report: &mut MergedKeys) {
         let mut recounted: BTreeSet<KeyId> = BTreeSet::new();
         for (slot, known) in &self.state.keys.aliases().clone() {
-            if wanted.get(slot).is_none_or(|alias| alias.target != known.target) {
+            if wanted.get(slot).is_none_or(|it| it.alias.target != known.target) {
                 report.changed_aliases.insert(slot.clone());
                 recounted.insert(known.target);
                 self.remove_alias(known);
             }
         }
-        for alias in wanted.into_values() {
+        for Claim { alias, .. } in wanted.into_values() {
             if self.state.alias(alias.account, &alias.name) != Some(&alias) {
                 recounted.insert(alias.target);
                 self.put_alias(Arc::unwrap_or_clone(alias));

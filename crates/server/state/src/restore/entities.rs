@@ -1,4 +1,5 @@
-//! Gives the IAM entities of the backup their newest known rows. Of the entities that were created
+//! Gives the IAM entities of the backup their newest known rows. If siblings have both changed one, the higher rank
+//! wins, and whoever may gain by that is disabled. Of the entities that were created
 //! later, only the groups and policies that those rows name are restored: they may deny something.
 
 use std::sync::Arc;
@@ -17,9 +18,55 @@ use crate::tx::Tx;
 /// A user names groups, and a group names policies.
 const REFERENCE_DEPTH: u8 = 2;
 
-fn newest_row<'a>(timeline: &Timeline<'a>, home: &HomeId, arn: &str) -> Option<&'a Arc<Entity>> {
-    let rows = timeline.news().filter_map(|state| state.entity_row(home, arn));
-    rows.filter(|row| row.feed_index > 0).max_by_key(|row| row.changed_at)
+/// An entity, as one state has it.
+#[derive(Clone, Copy)]
+struct Version<'a> {
+    state: &'a State,
+    row: &'a Arc<Entity>,
+}
+
+impl Version<'_> {
+    /// Returns whether this version has followed from `other`.
+    fn replaces(self, other: Self) -> bool {
+        let made = other.row.changed_at;
+        let has_it = || has_change(self.state, other.state, made);
+        match self.row.includes(other.row) {
+            _ if self.row.changed_at == made => false,
+            // Siblings can repeat a stamp. Another Region's entity has the stamps of that Region.
+            Some(true) if self.row.home == self.state.region_id() => {
+                has_it() || self.state.may_have_had(other.state, made)
+            }
+            Some(includes) => includes,
+            None => has_it(),
+        }
+    }
+}
+
+/// Returns the stored versions of an entity that no other has replaced, in the order of the timeline.
+fn heads<'a>(timeline: &Timeline<'a>, home: &HomeId, arn: &str) -> Vec<Version<'a>> {
+    let version = |state: &'a State| Some(Version { state, row: state.entity_row(home, arn)? });
+    let all = timeline.backup_and_news().filter_map(version);
+    let all = Vec::from_iter(all.filter(|it| it.row.feed_index > 0));
+    all.iter().copied().filter(|one| !all.iter().any(|it| it.replaces(*one))).collect()
+}
+
+/// Returns the version that an entity of the backup gets. A sibling may have given its name to another
+/// principal, whose credentials are not restored.
+fn winner<'a>(heads: &[Version<'a>], entity: &Entity, is_own: bool) -> Option<Version<'a>> {
+    // Others refer to a group or a policy by its name, so a namesake can take its place.
+    let is_named = matches!(entity.kind, EntityKind::Group | EntityKind::Policy);
+    let fits = |row: &Entity| row.id == entity.id || !is_own || is_named && !row.deleted;
+    heads.iter().copied().rfind(|head| fits(head.row))
+}
+
+/// Returns whether a source has deleted an entity of the backup.
+fn has_deleted(source: &State, backup: &State, entity: &Entity) -> bool {
+    match source.entity_row(&entity.home, &entity.arn) {
+        Some(row) if row.id == entity.id => row.deleted,
+        Some(row) => row.created >= entity.created && source.has_seen(backup, entity.created),
+        // Tombstones are removed after a while.
+        None => source.has_seen(backup, entity.created),
+    }
 }
 
 /// Returns whether a group or a policy that an entity depends on is missing.
@@ -30,41 +77,36 @@ fn is_incomplete(state: &State, entity: &Entity, depth: u8) -> bool {
     })
 }
 
-/// Returns the principals that one sibling may have restricted by a change of this entity, which the
-/// later change of another sibling overwrites.
-fn lose_restrictions(timeline: &Timeline<'_>, entity: &Entity) -> Vec<PrincipalArn> {
-    let states = timeline.news().chain([timeline.backup]);
-    let rows = states.filter_map(|it| Some((it, it.entity_row(&entity.home, &entity.arn)?)));
-    let rows: Vec<_> = rows.filter(|(_, row)| row.feed_index > 0).collect();
-    let Some(&(winner, newest)) = rows.iter().max_by_key(|(_, row)| row.changed_at) else {
-        return Vec::new();
-    };
-    let overwritten = rows.iter().filter(|(state, row)| {
-        !newest.includes(row).unwrap_or_else(|| has_change(winner, state, row.changed_at))
-            && state.may_allow_more(newest, row)
-    });
-    let states = overwritten.flat_map(|(state, _)| [*state, winner]);
-    states.flat_map(|state| state.dependents_of(newest)).collect()
+/// Returns the principals that a sibling may have restricted by a version that does not win.
+fn lose_restrictions(heads: &[Version<'_>], winner: Version<'_>) -> Vec<PrincipalArn> {
+    let overwritten = heads
+        .iter()
+        .filter(|it| it.row != winner.row && it.state.may_allow_more(winner.row, it.row));
+    let states = overwritten.flat_map(|it| [it.state, winner.state]);
+    states.flat_map(|state| state.dependents_of(winner.row)).collect()
 }
 
 impl Tx<'_> {
     pub(super) fn merge_entities(&mut self, timeline: &Timeline<'_>, ended: &mut EndedAccess) {
         let homes = timeline.backup.identities.entities().values();
         let entities = || homes.clone().flat_map(|all| all.rows.values()).filter(|it| !it.deleted);
+        let mut conflicts = Vec::new();
         for entity in entities() {
-            let newest = newest_row(timeline, &entity.home, &entity.arn);
-            let newest = newest.filter(|row| row.changed_at > entity.changed_at);
-            let has_deleted = |state: &&State| match state.entity_row(&entity.home, &entity.arn) {
-                Some(row) => row.created >= entity.created && (row.deleted || row.id != entity.id),
-                // Tombstones are removed after a while.
-                None => state.has_seen(timeline.backup, entity.created),
-            };
-            // The home Region of another entity sends its deletion again.
             let is_own = entity.home == self.state.region_id();
-            let deleter = timeline.news().filter(|_| is_own).filter(has_deleted).last();
-            // Others refer to a group or a policy by its name, so its successor takes its place.
-            let has_successor = matches!(entity.kind, EntityKind::Group | EntityKind::Policy)
-                && newest.is_some_and(|row| !row.deleted && row.id != entity.id);
+            let heads = heads(timeline, &entity.home, &entity.arn);
+            let winner = winner(&heads, entity, is_own);
+            conflicts.push(winner.map(|it| lose_restrictions(&heads, it)).unwrap_or_default());
+            // A restore gives a row another place in the feed.
+            let differs = |row: &&Arc<Entity>| {
+                row.as_ref() != &Entity { feed_index: row.feed_index, ..Entity::clone(entity) }
+            };
+            let newest = winner.map(|it| it.row).filter(differs);
+            // The home Region of another entity sends its deletion again.
+            let deleter = timeline
+                .news()
+                .filter(|it| is_own && has_deleted(it, timeline.backup, entity))
+                .last();
+            let has_successor = newest.is_some_and(|row| row.id != entity.id);
             match (deleter.filter(|_| !has_successor), newest) {
                 (Some(deleter), _) => {
                     let feed_index = self.state.feed_head() + 1;
@@ -84,8 +126,8 @@ impl Tx<'_> {
             }
             ended.changed_entities.insert(entity.arn.clone());
         }
-        for entity in entities() {
-            for arn in lose_restrictions(timeline, entity) {
+        for (entity, restricted) in entities().zip(conflicts) {
+            for arn in restricted {
                 if let Some(dependent) = self.state.entity(&entity.home, arn.as_str()).cloned() {
                     self.close_entity(&dependent, ended);
                     ended.changed_entities.insert(entity.arn.clone());
@@ -105,15 +147,15 @@ impl Tx<'_> {
     fn take_entity(&mut self, timeline: &Timeline<'_>, row: &Entity, depth: u8) {
         for arn in row.references().filter(|_| depth > 0) {
             if self.state.entity(&row.home, arn).is_none()
-                && let Some(named) = newest_row(timeline, &row.home, arn)
-                && self.fits_version(named)
+                && let Some(named) = heads(timeline, &row.home, arn).pop()
+                && self.fits_version(named.row)
             {
-                self.take_entity(timeline, named, depth - 1);
+                self.take_entity(timeline, named.row, depth - 1);
             }
         }
         let is_own = row.home == self.state.region_id();
         let feed_index = if is_own { self.state.feed_head() + 1 } else { row.feed_index };
-        self.merge_entity(&Entity { feed_index, ..row.clone() });
+        self.put_entity(Entity { feed_index, ..row.clone() });
         self.edit_principal(row, |principal| principal.kinds = PrincipalKinds::default());
     }
 

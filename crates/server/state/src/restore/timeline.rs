@@ -73,6 +73,13 @@ impl<'a> Timeline<'a> {
         self.news.iter().copied()
     }
 
+    /// Returns these and the backup, oldest first.
+    pub fn backup_and_news(&self) -> impl Iterator<Item = &'a State> + '_ {
+        let counts =
+            |state: &&State| self.news().chain([self.backup]).any(|it| std::ptr::eq(it, *state));
+        self.states.iter().copied().filter(counts)
+    }
+
     pub fn newest(&self) -> &'a State {
         self.states.last().copied().unwrap_or(self.backup)
     }

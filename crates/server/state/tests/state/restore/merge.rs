@@ -285,6 +285,65 @@ fn a_principal_is_disabled_if_a_siblings_later_change_overwrites_its_restriction
     }
 }
 
+/// Returns the two ends of a fork. The first was lost with its change at the second `lost_at`. The second is
+/// restored from before that, and has the higher rank.
+fn forked(lost_at: u8, change: impl Fn(&mut Region, u8, bool)) -> [Region; 2] {
+    let [mut lost, mut restored] = [Region::new(), Region::new()];
+    for region in [&mut lost, &mut restored] {
+        region.run(10, create_user("a"));
+        region.run(11, create(key(4), 4));
+    }
+    change(&mut lost, lost_at, false);
+    restored.merge(100, &[], 0);
+    change(&mut restored, 110, true);
+    [lost, restored]
+}
+
+fn user(name: &str) -> String {
+    format!("arn:aws:iam::111122223333:user/{name}")
+}
+
+fn create_user(name: &str) -> Command {
+    let kinds = PrincipalKinds { user: true, ..PrincipalKinds::default() };
+    Command::CreatePrincipal { arn: user(name).parse().expect("an ARN"), kinds, certificate: None }
+}
+
+#[test]
+fn no_clock_decides_between_siblings_that_have_changed_one_user_or_alias() {
+    let name: keyward_model::AliasName = "alias/a".parse().expect("an alias");
+    let change = |region: &mut Region, second, is_restored: bool| {
+        let id = region.state.entity(&[1; 16], &user("a")).expect("the user").id.clone();
+        let change = EntityChange::Tag([("by".to_owned(), is_restored.to_string())].into());
+        region.run(second, Command::ChangeEntity { arn: user("a"), id, change });
+        let target = key(if is_restored { 2 } else { 4 });
+        region.run(
+            second + 1,
+            Command::UpdateAlias { account: account(), name: name.clone(), target },
+        );
+    };
+    for (lost_at, base) in [50, 110, 150].into_iter().flat_map(|it| [(it, 0), (it, 1)]) {
+        let mut ends = forked(lost_at, change);
+        let source = ends[1 - base].source();
+        ends[base].merge(200, &[source], 0);
+        let state = &ends[base].state;
+        let tags = &state.entity(&[1; 16], &user("a")).expect("the user").tags;
+        let target = state.alias(account(), &name).expect("the alias").target;
+        let principal = state.principal(&user("a").parse().expect("an ARN")).expect("the user");
+        let found = (tags["by"].as_str(), target, principal.is_disabled());
+        assert_eq!(found, ("true", key(2), true), "lost at {lost_at}, base {base}");
+    }
+}
+
+#[test]
+fn a_namesake_in_a_sibling_deletes_no_user() {
+    for lost_at in [50, 150] {
+        let [lost, mut restored] =
+            forked(lost_at, |it, second, _| it.run(second, create_user("b")));
+        restored.merge(200, &[lost.source()], 0);
+        assert!(restored.state.entity(&[1; 16], &user("b")).is_some(), "lost at {lost_at}");
+    }
+}
+
 #[test]
 fn a_source_that_has_run_on_old_disks_undoes_no_rotation() {
     let (mut backup, mut old_disks) = (Region::new(), Region { writer: 1, ..Region::new() });
