@@ -191,7 +191,7 @@ def test_the_plan_notices_a_record_that_was_changed_to_hide_a_revocation(site, l
     plan = site.nobody(command)
     assert plan["AuditChecked"].startswith("incomplete")
     assert any("does not match its chain hash" in warning for warning in plan["Warnings"])
-    assert "may hide" in site.nobody.fails(f"{command} --merge later.snapshot --refuse-losses", status=FAILED)
+    assert "may hide" in site.nobody.fails(f"{command} --refuse-losses", status=FAILED)
 
 
 @pytest.mark.parametrize(

@@ -1,12 +1,14 @@
 """What a restore makes of data directories without a backup, of several stores, and of odd audit records."""
 
+import os
 import shutil
 
+import pytest
 from backup_support import shifted_clock
 from follow_support import decrypts, protected
 from support import REGION, wait_until
 from test_access_commands import IAM, USAGE
-from test_backup_histories import encrypt_with_new_key, operator_of
+from test_backup_histories import encrypt_with_new_key, in_bucket, operator_of, plan
 from test_wrong_clocks import start_with_clock, until_ahead
 
 
@@ -47,6 +49,33 @@ def test_the_record_of_a_change_that_the_backup_has_disables_no_key(binary, tmp_
         assert decrypts(app, blob)
 
 
+@pytest.mark.parametrize("in_s3", [False, True])
+def test_a_clock_that_was_set_back_hides_no_lost_revocation_and_that_counts_once(binary, tmp_path, in_s3):
+    with protected(binary, tmp_path) as site:
+        key, blob = encrypt_with_new_key(site)
+        site.regions.fault("skew", REGION, "--by=2d")
+        until_ahead(site, 48)
+        site.job("run", LD_PRELOAD=shifted_clock(tmp_path, 48 * 60))
+        start_with_clock(site, "0s")
+        until_ahead(site, 0)
+        wait_until(lambda: site.works(f"key disable {key}"))
+        lost = site.job("run")["Snapshot"]
+        # The record is not in the last file.
+        later = site.job("run")["Snapshot"]
+    for snapshot in [lost, later]:
+        (site.job.store / "snapshots" / os.path.basename(snapshot)).unlink()
+    if in_s3:
+        with in_bucket(site.job.store) as (_, env):
+            assert plan(site, "backup", "restore", **env)["KeysKeptDisabled"] == [key]
+        return
+    with site.restored() as (report, app):
+        assert report["KeysKeptDisabled"] == [key] and key in str(report["RevocationsLost"])
+        app(f"key enable {key}")
+        site.job("run", KEYWARD_ENDPOINTS=app.env["KEYWARD_ENDPOINTS"], status=None)
+    with site.restored() as (report, app):
+        assert report["KeysKeptDisabled"] == report["RevocationsLost"] == [] and decrypts(app, blob)
+
+
 def test_a_restore_is_not_complete_without_each_store_of_the_region(binary, tmp_path):
     with protected(binary, tmp_path) as site, site.job.following():
         site.enable_rule()
@@ -54,13 +83,13 @@ def test_a_restore_is_not_complete_without_each_store_of_the_region(binary, tmp_
             encrypt_with_new_key(site)
         encrypt_with_new_key(site)
     (tmp_path / "unmounted").mkdir()
-    plan = ["restore", "--dry-run", f"--recovery-key={site.recovery_key}", "--config=new.toml", "--data=new"]
-    plan += ["--address=127.0.0.1:1", "--from", site.job.store]
-    assert site.job(*plan, "--from=second")["Verdict"] == "complete"
-    alone = site.job(*plan)
+    dry = ["restore", "--dry-run", f"--recovery-key={site.recovery_key}", "--config=new.toml", "--data=new"]
+    dry += ["--address=127.0.0.1:1", "--from", site.job.store]
+    assert site.job(*dry, "--from=second")["Verdict"] == "complete"
+    alone = site.job(*dry)
     assert alone["Verdict"] == "complete-until" and str(tmp_path / "second") in str(alone["Warnings"])
-    assert "unmounted has no snapshot" in site.job.fails(*plan, "--from=unmounted")
-    assert "mistyped does not exist" in site.job.fails(*plan, "--from=mistyped")
+    assert "unmounted has no snapshot" in site.job.fails(*dry, "--from=unmounted")
+    assert "mistyped does not exist" in site.job.fails(*dry, "--from=mistyped")
 
 
 def test_going_back_twice_across_replaced_secrets_loses_nothing(binary, tmp_path):

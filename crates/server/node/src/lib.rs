@@ -81,8 +81,8 @@ pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirO
 pub use server::{RunMode, check, run, run_for_development};
 pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
 pub use snapshot::{
-    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, data_directory,
-    restore, snapshot_newest_directory,
+    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, StoredTrail,
+    UnreadFile, data_directory, restore, snapshot_newest_directory,
 };
 pub use snapshot::{NodeRootsArgs, SnapshotFileCommand, snapshot, verify_signer};
 pub use stop::shutdown_signal;

@@ -81,7 +81,7 @@ pub use apply::apply;
 pub use backups::journal::{
     Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
 };
-pub use backups::lineage::{Place, StateLineage};
+pub use backups::lineage::{Place, StateLineage, TrailEnd};
 pub use backups::reports::{BackupRecord, InBackups, Retention};
 pub use backups::stores::StoreRecord;
 pub use budgets::limits::{BudgetScope, BudgetUse};

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
-use keyward_model::{NodeId, Timestamp};
-use keyward_node::{FetchedEnd, StoreContents, StoredEnd};
+use keyward_model::Timestamp;
+use keyward_node::{FetchedEnd, StoreContents, StoredEnd, StoredTrail, UnreadFile};
 use keyward_object_store::Store;
 use keyward_snapshot::Header;
 use keyward_state::{Place, sort_by_rank};
@@ -16,10 +16,7 @@ use super::catalog::{Snapshot, StoreCatalog, Trust};
 use super::chain::{Chain, Choice, Gaps};
 use super::contents::{Contents, fetch_trail};
 use super::earlier;
-use super::layout::Trails;
-
-/// How far a store's clock may be behind that of the node which took the snapshot.
-const STORE_CLOCK_BEHIND_MS: i64 = 3_600_000;
+use super::layout::TrailName;
 
 /// A store that a restore reads.
 pub struct StoreSource {
@@ -76,6 +73,41 @@ impl StoreSource {
             Box::pin(async move { source.download(Choice { name: Some(&name), at }, path).await })
         };
         StoredEnd { name, places, is_newest: false, fetch: Box::new(fetch) }
+    }
+
+    /// Describes a trail. From S3, a restore downloads only its end.
+    fn offer_trail(self: &Rc<Self>, name: TrailName, downloads: &Path) -> StoredTrail {
+        let local = self.store.local_path(&name.folder());
+        let target = local.is_none().then(|| downloads.join(name.to_string()));
+        let (source, directory) = (Rc::clone(self), local.or(target.clone()).unwrap_or_default());
+        let fetch = move |from| -> keyward_env::LocalBoxFuture<'static, _> {
+            let (source, target) = (Rc::clone(&source), target.clone());
+            Box::pin(async move {
+                match target {
+                    Some(target) => source.download_trail(name, from, &target).await,
+                    None => Vec::new(),
+                }
+            })
+        };
+        StoredTrail { node: name.node, directory, fetch: Box::new(fetch) }
+    }
+
+    async fn download_trail(&self, name: TrailName, from: u64, target: &Path) -> Vec<UnreadFile> {
+        let Some(files) = self.contents.trails.get(&name) else { return Vec::new() };
+        let record =
+            self.contents.manifest.as_ref().and_then(|it| it.trails.get(&name.to_string()));
+        let copied = record.and_then(|it| it.heads.heads.iter().map(|head| head.sequence).max());
+        let start = files.range(..=from).next_back().map_or(0, |(first, _)| *first);
+        let (mut needed, mut unread) = (files.range(start..).peekable(), Vec::new());
+        while let Some((first, object)) = needed.next() {
+            let file = BTreeMap::from([(*first, object.clone())]);
+            if let Err(failure) = fetch_trail(&self.store, &file, target).await {
+                let last =
+                    needed.peek().map(|(next, _)| *next - 1).or(copied.filter(|it| it >= first));
+                unread.push(UnreadFile { why: failure.message().to_owned(), last });
+            }
+        }
+        unread
     }
 
     async fn download(&self, choice: Choice<'_>, path: PathBuf) -> FetchedEnd {
@@ -163,38 +195,8 @@ pub async fn read(
             let place = Place { history: part.history, position: part.end, stretch: None };
             found.ends.push(unreadable(&part.name, vec![place], true, "its snapshot is missing"));
         }
-        let trails = source.contents.trails.clone();
-        let trails = read_trails(store, trails, base, &downloads, &mut found).await;
-        found.trails.push(trails);
+        let trails = source.contents.trails.iter().filter(|(_, files)| !files.is_empty());
+        found.trails.push(trails.map(|(name, _)| source.offer_trail(*name, &downloads)).collect());
     }
     Ok(found)
-}
-
-/// Finds the trails. From S3, downloads the end of each.
-async fn read_trails(
-    store: &Store,
-    trails: Trails,
-    base: &Header,
-    downloads: &Path,
-    found: &mut StoreContents,
-) -> Vec<(NodeId, PathBuf)> {
-    let mut directories = Vec::new();
-    let since_ms = base.taken_ms.saturating_sub(STORE_CLOCK_BEHIND_MS);
-    for (name, mut files) in trails {
-        let Some(last) = files.keys().next_back().copied() else { continue };
-        if let Some(directory) = store.local_path(&name.folder()) {
-            directories.push((name.node, directory));
-            continue;
-        }
-        let recent = files.iter().find(|(_, file)| file.modified.0 >= since_ms).map(|(at, _)| *at);
-        let (directory, mut is_read) = (downloads.join(name.to_string()), false);
-        for file in files.split_off(&recent.unwrap_or(last)) {
-            match fetch_trail(store, &BTreeMap::from([file]), &directory).await {
-                Ok(()) => is_read = true,
-                Err(why) => found.unread_records.push((why.message().to_owned(), recent.is_some())),
-            }
-        }
-        directories.extend(is_read.then_some((name.node, directory)));
-    }
-    directories
 }

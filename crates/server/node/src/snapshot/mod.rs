@@ -21,8 +21,8 @@ use keyward_terminal::{ConnectArgs, Failure};
 
 pub use recovery::verify_signer;
 pub use restore::{
-    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, data_directory,
-    restore, snapshot_newest_directory,
+    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, StoredTrail,
+    UnreadFile, data_directory, restore, snapshot_newest_directory,
 };
 
 /// The commands of `keyward snapshot` that write or read a file. [`restore()`] is the other one.

@@ -1,7 +1,7 @@
 //! The one planner of all restores, which creates a Region again from its backup. What becomes of the state is
 //! decided by [`keyward_state::restore`].
 //!
-//! * `plan.rs` works out the result, and changes nothing. It reads `sources.rs`, `ends.rs` and
+//! * `plan.rs` works out the result, and changes nothing. It reads `sources.rs`, `ends.rs`, `trails.rs` and
 //!   `audit_losses.rs`, issues certificates in `first_node.rs`, and checks paths in `target.rs`.
 //! * `directory_base.rs` makes the base if there is no backup.
 //! * `install.rs` carries out the plan.
@@ -16,13 +16,14 @@ mod plan;
 mod report;
 mod sources;
 mod target;
+mod trails;
 mod verdict;
 mod warnings;
 
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_model::{KeyId, NodeId};
+use keyward_model::KeyId;
 use keyward_snapshot::Header;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
@@ -32,6 +33,7 @@ pub use self::ends::{FetchedEnd, StoredEnd};
 use self::plan::Plan;
 use self::report::Report;
 pub use self::sources::data_directory;
+pub use self::trails::{StoredTrail, UnreadFile};
 use super::RootsArgs;
 use super::content::open;
 use super::recovery::RecoveryKeyArgs;
@@ -106,14 +108,12 @@ pub struct StoreContents {
     pub ends: Vec<StoredEnd>,
     /// Each of their snapshots, without its parts.
     pub snapshots: Vec<StoredEnd>,
-    /// Directories with the audit records since the snapshot, one for each trail of each store, with its node.
-    pub trails: Vec<Vec<(NodeId, PathBuf)>>,
+    /// The audit trails of each store. A node's later chain follows its earlier one.
+    pub trails: Vec<Vec<StoredTrail>>,
     /// Where times had to stand in for the lineage.
     pub guesses: Vec<String>,
     /// Why snapshots could not be read whose history is unknown.
     pub unread_snapshots: Vec<String>,
-    /// Why files of the trails could not be read, and whether each is from after the snapshot.
-    pub unread_records: Vec<(String, bool)>,
 }
 
 impl RestoreArgs {
@@ -161,13 +161,13 @@ pub async fn restore(
         return Err(Failure::new(format!("nothing was restored, because {end}"))
             .next("remove that cause, or restore without --refuse-losses"));
     }
-    if args.refuse_losses && !plan.lost_keys().is_empty() {
-        return Err(RestoreError::LosesKeys.into());
-    }
     if args.refuse_losses && !plan.audit.damaged.is_empty() {
         let why = plan.audit.damaged.values().cloned().collect::<Vec<_>>().join("; ");
         return Err(Failure::new(format!("an audit trail may hide lost keys: {why}"))
             .next("use an intact copy of the trail, or restore without --refuse-losses"));
+    }
+    if args.refuse_losses && !plan.lost_keys().is_empty() {
+        return Err(RestoreError::LosesKeys.into());
     }
     if !args.dry_run {
         let moved_aside = install::install(args, &plan, offline_hsm).await?;

@@ -38,7 +38,9 @@ impl<E: Env> Trails<E> {
             (self.host.node.state(), self.host.node.members(), self.host.node.record_time());
         for deleted in recorded.deletions.into_iter().flat_map(|last| state.deleted_after(last)) {
             let arn = key_arn(&self.host.audit.region, deleted.account, deleted.key);
-            self.host.audit.event(
+            let place = state.place().and_then(|it| it.label());
+            self.host.audit.event_for(
+                (&keyward_audit::Audience::of(deleted.account), place.as_deref()),
                 "DeleteKey",
                 now,
                 &arn,

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use keyward_model::Timestamp;
+use keyward_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::META_LINEAGE;
@@ -20,6 +20,9 @@ use crate::tx::Tx;
 
 /// The length of each list of stretches. The last stretch of each history stays longest.
 const STRETCHES_MAX: usize = 1024;
+
+/// How many ends of audit trails a lineage keeps.
+const TRAIL_ENDS_MAX: usize = 256;
 
 /// Where a state stands.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -71,6 +74,17 @@ impl Stretch {
     }
 }
 
+/// A record of an audit trail. No restore needs it again, or an earlier one of its chain.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct TrailEnd {
+    /// The node that has written it.
+    pub node: NodeId,
+    /// Its sequence number.
+    pub sequence: u64,
+    /// Its chain hash.
+    pub hash: [u8; 32],
+}
+
 /// What a state has followed from.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateLineage {
@@ -86,6 +100,8 @@ pub struct StateLineage {
     past: Vec<Stretch>,
     /// The stretches whose keys and revocations restores have merged.
     merged: Vec<Stretch>,
+    /// How far restores have read the trails of lost nodes, and acted on them.
+    trail_ends: Vec<TrailEnd>,
 }
 
 fn thin(stretches: &mut Vec<Stretch>) {
@@ -123,6 +139,34 @@ impl State {
         self.has_passed(place)
             || self.merged_stretches().any(|it| it.has(place))
             || self.journal().restored.contains(&place.position)
+    }
+
+    /// Returns whether this state is certain to lack the change at a place. It is not if it has no lineage,
+    /// or if that has grown too long to have all stretches.
+    #[must_use]
+    pub fn lacks(&self, place: &Place) -> bool {
+        let may_have_dropped = |all: &[Stretch]| {
+            all.len() >= STRETCHES_MAX
+                && all
+                    .iter()
+                    .any(|it| it.history == place.history && it.last >= place.position.number)
+        };
+        let lineage = self.backups.lineage.as_deref();
+        !self.includes(place)
+            && lineage
+                .is_some_and(|it| !may_have_dropped(&it.past) && !may_have_dropped(&it.merged))
+    }
+
+    /// Returns the records of a node up to which its trail can show no change that this state lacks. A
+    /// node commits a head after the changes that it covers.
+    pub fn trail_ends(&self, node: NodeId) -> impl Iterator<Item = TrailEnd> + '_ {
+        let heads = self.audit_chains().get(&node).into_iter().flat_map(|chain| &chain.heads);
+        let heads = heads.map(move |it| TrailEnd { node, sequence: it.sequence, hash: it.hash });
+        heads.chain(self.read_trail_ends().filter(move |it| it.node == node))
+    }
+
+    pub(crate) fn read_trail_ends(&self) -> impl Iterator<Item = TrailEnd> + '_ {
+        self.backups.lineage.iter().flat_map(|lineage| lineage.trail_ends.iter().copied())
     }
 
     /// Returns whether both states have followed from the one at a place, and from no later one.
@@ -199,6 +243,17 @@ impl Tx<'_> {
             }
         }
         thin(&mut lineage.merged);
+        self.put_lineage(lineage);
+    }
+
+    /// Notes how far a restore has read trails, so that no later one disables the same keys again.
+    pub(crate) fn note_trail_ends(&mut self, ends: impl Iterator<Item = TrailEnd>) {
+        let Some(mut lineage) = self.state.backups.lineage.as_deref().cloned() else { return };
+        for end in ends {
+            lineage.trail_ends.retain(|it| *it != end);
+            lineage.trail_ends.push(end);
+        }
+        lineage.trail_ends.drain(..lineage.trail_ends.len().saturating_sub(TRAIL_ENDS_MAX));
         self.put_lineage(lineage);
     }
 

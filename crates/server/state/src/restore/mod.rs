@@ -35,6 +35,7 @@ use self::rehearsal::RehearsalAuthority;
 use self::revocations::EndedAccess;
 use self::timeline::Timeline;
 use crate::backups::journal::JournalPosition;
+use crate::backups::lineage::TrailEnd;
 use crate::cluster::history::{HistoryCause, HistoryStart};
 use crate::cluster::rows::{DomainKey, Root};
 use crate::ids::HistoryId;
@@ -79,6 +80,8 @@ pub struct RestorePlan {
     pub key_stores: BTreeMap<CustomKeyStoreId, Arc<KeyStore>>,
     /// Keys that come back disabled, because audit records show that their state is outdated.
     pub disabled: BTreeSet<KeyId>,
+    /// The last record of each trail that was searched for these.
+    pub trail_ends: Vec<TrailEnd>,
     /// A new operator, with the serial number and the expiry of its certificate.
     pub operator: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
     /// Makes the Region a rehearsal, with this authority.
@@ -202,6 +205,8 @@ impl Tx<'_> {
         }
         let passed = plan.passed.iter().copied().filter(|_| is_whole);
         self.note_restored(passed.chain([backup.journal().head()]));
+        let read = plan.later.iter().flat_map(State::read_trail_ends);
+        self.note_trail_ends(read.chain(plan.trail_ends.iter().copied()));
         self.raise_rank(plan.later.iter().filter_map(State::rank).max().unwrap_or(0));
         // The new operator has this stamp.
         self.now = self.now.max(self.state.stamp_at(plan.began));

@@ -14,10 +14,11 @@ use keyward_state::{
 };
 use keyward_terminal::{ConnectArgs, Failure};
 
-use super::audit_losses::{self, AuditLosses};
+use super::audit_losses::AuditLosses;
 use super::ends::Ends;
 use super::first_node::FirstNode;
 use super::sources::{self, Origin, Source, Sources};
+use super::trails::Known;
 use super::{RestoreArgs, StoreContents, target};
 use crate::config::{Config, TimerProfile};
 use crate::roots::RootSpec;
@@ -115,15 +116,12 @@ impl Plan {
         });
         let last_change_ms = taken.fold(header.taken_ms, i64::max);
         let stored_trails = store.map_or(&[][..], |store| &store.trails);
-        let trails =
-            audit_losses::trails((&backup.state, header.taken_ms), &sources, stored_trails);
-        let unread = store.iter().flat_map(|store| &store.unread_records).find(|it| it.1);
-        let unread = store.zip(unread).map(|(store, (why, _))| (store.url.clone(), why.clone()));
+        let known = Known { backup: &backup.state, backup_ms: header.taken_ms, sources: &sources };
+        let (trails, whole) =
+            (known.trails(stored_trails).await, Vec::from_iter(known.whole().cloned()));
         let incomplete = (sources.with_origins())
             .find(|(_, origin)| matches!(origin, Origin::Incomplete))
             .map(|(state, _)| state.journal().head());
-        let whole = sources.with_origins().filter(|it| !matches!(it.1, Origin::Incomplete));
-        let whole = Vec::from_iter(whole.map(|it| it.0).chain([&backup.state]).cloned());
         let hsm = Arc::clone(&offline_hsm.hsm);
         let resurrect: Vec<_> = args.resurrect.iter().chain(&ends.contested).copied().collect();
         let work_out = move || -> Result<Self, Failure> {
@@ -142,8 +140,8 @@ impl Plan {
                 .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
             let (mut result, mut ended) =
                 preview_restore(state, &changes).map_err(Failure::from_error)?;
-            let mut audit = AuditLosses::find(&trails, &result, &whole);
-            audit.damaged.extend(unread.map(|(url, why)| (url.into(), why)));
+            let audit = AuditLosses::find(&trails, &result, &whole);
+            changes.trail_ends.clone_from(&audit.ends);
             changes.disabled = &audit.keys_to_disable(&result) | &in_doubt;
             if !changes.disabled.is_empty() {
                 (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;

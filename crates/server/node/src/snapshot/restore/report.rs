@@ -147,9 +147,7 @@ impl Report<'_> {
             _ if !audit.damaged.is_empty() => {
                 "incomplete: a trail is damaged or was changed; see the warnings".to_owned()
             }
-            _ if self.store.is_some_and(|store| !store.unread_records.is_empty())
-                || !audit.damaged_earlier.is_empty() =>
-            {
+            _ if !audit.unread.is_empty() || !audit.damaged_earlier.is_empty() => {
                 "incomplete: older records cannot be read; see the warnings".to_owned()
             }
             Some(newest) if audit.trails == 1 => format!("1 trail, which ends at {newest}"),

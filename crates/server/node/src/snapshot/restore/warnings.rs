@@ -33,10 +33,9 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
     }
     if let Some(store) = store {
         warnings.extend(store.guesses.iter().cloned());
-        let old = store.unread_records.iter().filter(|(_, is_recent)| !is_recent);
         for (what, causes) in [
-            ("snapshots of unknown histories", Vec::from_iter(&store.unread_snapshots)),
-            ("audit files from before the backup", old.map(|(why, _)| why).collect()),
+            ("snapshots of unknown histories", &store.unread_snapshots),
+            ("audit files from before the backup", &plan.audit.unread),
         ] {
             if let Some(first) = causes.first() {
                 warnings
