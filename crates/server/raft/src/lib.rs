@@ -13,6 +13,7 @@
 //!   membership, and the purge of deleted keys.
 //! * `log_store.rs`, `state_machine.rs` and `network.rs` connect openraft to the stores and the
 //!   transport. `rocks.rs` is the store on RocksDB, and `wire.rs` has the formats of openraft's types.
+//! * `witness.rs` tells a proposer which state its command has changed.
 //! * `region_time.rs` derives the Region's time from the voters' clocks.
 //! * `disk.rs` detects disks that lost data.
 //! * `recover.rs` and `restore.rs` continue a Region that has lost its majority, or all of its
@@ -45,6 +46,7 @@ mod state_machine;
 mod storage_suite;
 mod types;
 pub mod wire;
+mod witness;
 
 /// The atomics of the lock-free cells. `tests/loom.rs` replaces them with loom's.
 mod atomic {
@@ -72,3 +74,4 @@ pub use rocks::RocksStore;
 pub use state_machine::APPLIED as POSITION_ROW;
 pub use state_machine::VisibleState;
 pub use types::LeaderId;
+pub use witness::{Witness, Witnessed};

@@ -57,6 +57,7 @@ use crate::recover::Recovery;
 use crate::region_time::RegionTime;
 use crate::state_machine::{self, StateMachine, StateMachineProgress, VisibleState};
 use crate::types::{LeaderId, Proposal, SnapshotData, TypeConfig};
+use crate::witness::{Witness, Witnessed};
 
 /// How often a waiting task checks its condition.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -519,6 +520,30 @@ impl<E: Env> Node<E> {
                     self.env.entropy().fill(&mut envelope.id);
                 }
                 self.env.sleep(RETRY_DELAY.min(left)).await;
+            }
+        })
+    }
+
+    /// Begins to watch for a command that this node is about to propose.
+    pub fn watch(&self, id: keyward_state::CommandId) -> Witness {
+        self.visible.witnesses.watch(id)
+    }
+
+    /// Waits until this node has applied a command that was acknowledged. `None` if that takes longer than
+    /// `timeout`, as when the command has arrived in a snapshot.
+    pub fn witnessed<'a>(
+        &'a self,
+        witness: &'a Witness,
+        timeout: Duration,
+    ) -> BoxFuture<'a, Option<Witnessed>> {
+        Box::pin(async move {
+            let end = self.env.boot_now() + timeout;
+            loop {
+                let changed = self.leases.changed().notified();
+                let left = end.saturating_sub(self.env.boot_now());
+                if witness.get().is_some() || self.env.timeout(left, changed).await.is_none() {
+                    return witness.get();
+                }
             }
         })
     }

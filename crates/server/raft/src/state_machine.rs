@@ -9,7 +9,7 @@ use arc_swap::ArcSwap;
 use futures_util::{Stream, StreamExt};
 use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
-use keyward_state::{Batch, Change, Checkpoint, State, Store, Table, apply};
+use keyward_state::{Batch, Change, Checkpoint, State, Store, Table};
 use openraft::OptionalSend;
 use openraft::entry::RaftEntry;
 use openraft::impls::EntryPayload;
@@ -21,6 +21,7 @@ use crate::lease::LeaseManager;
 use crate::log_store::LogStore;
 use crate::types::{Applied, LogId, SnapshotData, StoredMembership, TypeConfig};
 use crate::wire;
+use crate::witness::Witnesses;
 
 /// Key of the last applied entry and membership.
 pub const APPLIED: &[u8] = b"applied";
@@ -32,6 +33,7 @@ const GROUP_MAX: usize = 256;
 /// The state that calls see.
 pub struct VisibleState {
     state: ArcSwap<State>,
+    pub(crate) witnesses: Arc<Witnesses>,
 }
 
 impl VisibleState {
@@ -148,7 +150,10 @@ impl<E: Env> StateMachine<E> {
         state: State,
         position: Position,
     ) -> (Self, Arc<VisibleState>, Arc<StateMachineProgress>) {
-        let visible = Arc::new(VisibleState { state: ArcSwap::from_pointee(state) });
+        let visible = Arc::new(VisibleState {
+            state: ArcSwap::from_pointee(state),
+            witnesses: Arc::default(),
+        });
         let progress = Arc::new(StateMachineProgress {
             position: Mutex::new(position),
             ..StateMachineProgress::default()
@@ -191,7 +196,9 @@ impl<E: Env> StateMachine<E> {
         for (entry, responder) in group.drain(..) {
             let outcome = match &entry.payload {
                 EntryPayload::Blank => None,
-                EntryPayload::Normal(proposal) => Some(apply(&mut state, &mut batch, &proposal.0)),
+                EntryPayload::Normal(proposal) => {
+                    Some(self.visible.witnesses.apply(&mut state, &mut batch, &proposal.0))
+                }
                 EntryPayload::Membership(_) => None,
             };
             if let Some(membership) = entry.get_membership() {

@@ -35,6 +35,8 @@ pub(crate) const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A command with less time can fail in a healthy Region.
 const FAIR_TIMEOUT: Duration = Duration::from_secs(1);
+/// How long a call waits for this node to apply its acknowledged command, to record what that has replaced.
+const WITNESS_TIMEOUT: Duration = Duration::from_millis(500);
 
 const RECOVERY_POLL_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -155,9 +157,13 @@ impl<E: Env> Host<E> {
         let author = authorship.as_ref().map(|it| Arc::clone(&it.author));
         let authorship = authorship.filter(|_| !command.is_preliminary());
         let events = CommandEvent::of(&command);
+        let is_change = !command.is_preliminary()
+            && !matches!(command, Command::ChangeNothing { .. } | Command::BeginFeedRun { .. });
         // The leader sets the time.
         let envelope = Envelope { call, author, ..Envelope::new(id, Timestamp(0), command) };
         let left = deadline.saturating_sub(self.node.env().boot_now());
+        let watching =
+            Authorship::current().filter(|_| is_change).map(|it| (it, self.node.watch(id)));
         let proposed = self.node.propose(envelope, left).await;
         if proposed.is_ok() || left >= FAIR_TIMEOUT {
             *self.commit_failed_at.lock() = proposed.is_err().then(|| self.boot_now());
@@ -172,6 +178,10 @@ impl<E: Env> Host<E> {
         };
         if let (Some(authorship), Ok(_)) = (authorship, &outcome) {
             authorship.note_applied();
+        }
+        if let (Some((call, witness)), Ok(_)) = (watching, &outcome) {
+            let patience = WITNESS_TIMEOUT.min(self.remaining(deadline) / 2);
+            call.note_witnessed(self.node.witnessed(&witness, patience).await);
         }
         self.record_command_events(&events, outcome.as_ref().err());
         outcome

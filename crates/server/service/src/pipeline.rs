@@ -41,7 +41,7 @@ use crate::identities::approvals::GuardedCall;
 use crate::kms::Kms;
 use load::{Load, Payer};
 use metrics::CallName;
-use record::{Basis, PendingRecord, Progress, Put, Replaced};
+use record::{Basis, PendingRecord, Progress, Put, Replacing};
 
 /// A call that checks its deadline itself knows more about its outcome. It gets this much longer.
 const DEADLINE_GRACE: Duration = Duration::from_millis(50);
@@ -127,8 +127,8 @@ pub(crate) trait Kind<E: Env>: Send + Sync {
         permit: &Self::Permit,
     ) -> Result<Option<GuardedCall>, KmsError>;
 
-    /// Returns what a permitted change would replace, for its record.
-    fn replaced(&self, attempt: &Attempt<'_, E>, permit: &Self::Permit) -> Replaced;
+    /// Returns what tells the record of a permitted change which values that replaces.
+    fn replacing(&self, attempt: &Attempt<'_, E>, permit: &Self::Permit) -> Option<Replacing<'_>>;
 
     fn execute(
         &self,
@@ -209,7 +209,7 @@ async fn under_lease<E: Env, K: Kind<E>>(
             }
         };
         let (epoch, wall) = (host.node.lease_epoch(), host.node.wall_at(began));
-        let (mut retriable, has_paid) = (None, is_overtaken);
+        let (mut retriable, mut replacing, has_paid) = (None, None, is_overtaken);
         let result = async {
             // 6. Authentication.
             let identity = caller.map(|caller| identify(&state, caller, wall)).transpose()?;
@@ -272,8 +272,12 @@ async fn under_lease<E: Env, K: Kind<E>>(
                 attempt.is_holder_key =
                     within(attempt.invocation, pin!(authored(author, used.as_mut()))).await?;
             }
-            if changes && attempt.receipt().is_none() {
-                progress.replaces(call.replaced(attempt, &permit));
+            if changes {
+                replacing =
+                    call.replacing(attempt, &permit).filter(|_| attempt.receipt().is_none());
+                progress.will_replace(
+                    replacing.as_ref().map(|it| it(attempt.state)).unwrap_or_default(),
+                );
             }
             // 11. Handler. Its change names its author.
             let handler = pin!(call.execute(attempt, permit));
@@ -281,7 +285,7 @@ async fn under_lease<E: Env, K: Kind<E>>(
         }
         .await;
         if changes && result.is_ok() {
-            progress.has_changed(&host.node.state());
+            progress.has_changed(replacing, host.node.admit_now().ok());
         }
         // 12. Lease again. A delayed call must not return what an expired lease has allowed, and the
         // node's quota shares end with its lease. A change is valid anyway: the leader has fenced it.

@@ -6,7 +6,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use keyward_state::{Author, BackupCommand, Command, RegionVersion};
+use keyward_raft::Witnessed;
+use keyward_state::{Author, BackupCommand, Command, Place, RegionVersion, State};
 use parking_lot::Mutex;
 
 tokio::task_local! {
@@ -20,6 +21,8 @@ pub(crate) type Unrecorded = Arc<Mutex<BTreeSet<[u8; 16]>>>;
 pub(crate) struct Authorship {
     pub(crate) author: Arc<Author>,
     is_applied: AtomicBool,
+    /// One for each of the call's commands that has succeeded. `None` if this node did not see it applied.
+    witnessed: Mutex<Vec<Option<Witnessed>>>,
     unrecorded: Unrecorded,
 }
 
@@ -29,13 +32,19 @@ impl Authorship {
         Arc::new(Self {
             author: Arc::new(author),
             is_applied: false.into(),
+            witnessed: Mutex::default(),
             unrecorded: Arc::clone(unrecorded),
         })
     }
 
-    /// Returns that of the running call, unless the state has its author already.
+    /// Returns that of the running call.
+    pub(crate) fn current() -> Option<Arc<Self>> {
+        CURRENT.try_with(Arc::clone).ok()
+    }
+
+    /// Like [`Self::current`], unless the state has its author already.
     pub(crate) fn pending() -> Option<Arc<Self>> {
-        CURRENT.try_with(Arc::clone).ok().filter(|it| !it.is_applied.load(Ordering::Relaxed))
+        Self::current().filter(|it| !it.is_applied.load(Ordering::Relaxed))
     }
 
     /// Like [`Self::pending`], unless the command only keeps the Region's books.
@@ -48,6 +57,18 @@ impl Authorship {
             }
             _ => Self::pending().filter(|_| !command.is_preliminary()),
         }
+    }
+
+    pub(crate) fn note_witnessed(&self, witnessed: Option<Witnessed>) {
+        self.witnessed.lock().push(witnessed);
+    }
+
+    /// Returns the state before the call's first command, and the place after its last, as far as this node has
+    /// seen them. `None` if the call has proposed nothing itself.
+    pub(crate) fn take_witnessed(&self) -> Option<(Option<Arc<State>>, Option<Place>)> {
+        let all = std::mem::take(&mut *self.witnessed.lock());
+        let before = all.first()?.as_ref().map(|it| Arc::clone(&it.before));
+        Some((before, all.last()?.as_ref().and_then(|it| it.place)))
     }
 
     pub(crate) fn note_applied(&self) {

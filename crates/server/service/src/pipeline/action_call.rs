@@ -15,7 +15,7 @@ use keyward_state::Asked;
 use super::audiences::{self, is_denial};
 use super::load::Load;
 use super::metrics::CallName;
-use super::record::{Basis, Put, Replaced, replaced_by};
+use super::record::{Basis, Put, Replacing, replaced_by};
 use super::{Attempt, Kind, Properties};
 use crate::access::call::{Caller, InvocationId};
 use crate::analysis::policies::Analysis;
@@ -130,15 +130,18 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
         GuardedCall::of_action(&self.context(attempt)?)
     }
 
-    fn replaced(&self, attempt: &Attempt<'_, E>, (): &()) -> Replaced {
-        let Ok(ctx) = self.context(attempt) else { return Replaced::new() };
+    fn replacing(&self, attempt: &Attempt<'_, E>, (): &()) -> Option<Replacing<'_>> {
+        let ctx = self.context(attempt).ok()?;
         let (operation, parameters) =
-            (self.request.action.name(), &self.request.public_parameters());
-        let is_of_operator = ctx.requester.identity.is_operator();
-        replaced_by(
-            ctx.state,
-            &Asked { operation, parameters, account: ctx.account, is_of_operator, requester: None },
-        )
+            (self.request.action.name(), self.request.public_parameters());
+        let (account, is_of_operator) = (ctx.account, ctx.requester.identity.is_operator());
+        Some(Box::new(move |state| {
+            let parameters = &parameters;
+            replaced_by(
+                state,
+                &Asked { operation, parameters, account, is_of_operator, requester: None },
+            )
+        }))
     }
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<ActionResponse, KmsError> {

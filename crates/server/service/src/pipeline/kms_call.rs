@@ -18,7 +18,7 @@ use super::audiences::is_denial;
 use super::load::Load;
 use super::metrics::CallName;
 use super::parameters::{arns_of, elements_of, with_parameters};
-use super::record::{Basis, PendingRecord, Progress, Put, Replaced, replaced_by, traced};
+use super::record::{Basis, PendingRecord, Progress, Put, Replacing, replaced_by, traced};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Requester;
 use crate::access::call::{Call, InvocationId, Standing};
@@ -245,20 +245,22 @@ impl<E: Env> Kind<E> for Call {
         Ok(guarded)
     }
 
-    fn replaced(&self, attempt: &Attempt<'_, E>, permit: &PermittedKeys) -> Replaced {
+    fn replacing(&self, _: &Attempt<'_, E>, permit: &PermittedKeys) -> Option<Replacing<'_>> {
         let mut parameters = parameters_of(
             &self.request,
             permit.key.as_ref().map(|key| &key.arn),
             RegionVersion::NEWEST,
         );
         parameters.extend(grant_in_token(self));
-        let parameters = &parameters;
         let (operation, account) =
             (self.request.operation().name(), self.caller.principal.account());
-        replaced_by(
-            attempt.state,
-            &Asked { operation, parameters, account, is_of_operator: false, requester: None },
-        )
+        Some(Box::new(move |state| {
+            let parameters = &parameters;
+            replaced_by(
+                state,
+                &Asked { operation, parameters, account, is_of_operator: false, requester: None },
+            )
+        }))
     }
 
     async fn execute(

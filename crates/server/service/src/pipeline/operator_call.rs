@@ -15,7 +15,7 @@ use parking_lot::Mutex;
 use super::audiences;
 use super::load::Load;
 use super::metrics::CallName;
-use super::record::{Basis, Put, Replaced, replaced_by};
+use super::record::{Basis, Put, Replacing, replaced_by};
 use super::{Attempt, Kind, Properties};
 use crate::access::authenticate::Identity;
 use crate::access::call::{Caller, InvocationId, OperatorCall};
@@ -274,8 +274,8 @@ impl<E: Env> Kind<E> for RpcCall<'_, '_> {
         }))
     }
 
-    fn replaced(&self, attempt: &Attempt<'_, E>, (): &()) -> Replaced {
-        self.as_asked(|asked| replaced_by(attempt.state, asked))
+    fn replacing(&self, _: &Attempt<'_, E>, (): &()) -> Option<Replacing<'_>> {
+        Some(Box::new(|state| self.as_asked(|asked| replaced_by(state, asked))))
     }
 
     async fn execute(&self, attempt: &Attempt<'_, E>, (): ()) -> Result<(), KmsError> {

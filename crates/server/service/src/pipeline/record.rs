@@ -30,6 +30,9 @@ pub(crate) type Put<'a> = &'a mut dyn FnMut(&Record<'_>) -> Option<Option<[u8; 1
 /// The values that a change replaces, by their names.
 pub(crate) type Replaced = BTreeMap<String, String>;
 
+/// Returns what a call replaces in a state.
+pub(crate) type Replacing<'a> = Box<dyn Fn(&State) -> Replaced + Send + Sync + 'a>;
+
 /// A longer value, such as a policy, is recorded as its hash. The record that set it has its text.
 const REPLACED_BYTES_MAX: usize = 256;
 
@@ -79,7 +82,10 @@ enum Coverage {
 
 /// What the record of a change has besides the call.
 struct ChangeFacts {
-    replaced: Replaced,
+    /// What it would replace in the state that has allowed it.
+    expected: Replaced,
+    /// What it has replaced, once this node has applied it.
+    replaced: OnceLock<Replaced>,
     place: OnceLock<String>,
 }
 
@@ -109,22 +115,29 @@ impl Progress {
         let id = self.principal_id.get().and_then(|id| str::from_utf8(id).ok());
         let mut record = Record { principal_id: record.principal_id.or(id), ..*record };
         if let Some(change) = self.change.get().filter(|_| may_have_changed(record.failure)) {
-            record.replaced = Some(&change.replaced).filter(|it| !it.is_empty());
+            let replaced = change.replaced.get().unwrap_or(&change.expected);
+            record.replaced = Some(replaced).filter(|it| !it.is_empty());
             record.place = change.place.get().map(String::as_str);
         }
         record
     }
 
-    /// Notes what the call's change replaces.
-    pub(crate) fn replaces(&self, replaced: Replaced) {
-        self.change.get_or_init(|| Box::new(ChangeFacts { replaced, place: OnceLock::new() }));
+    /// Notes what the call's change would replace.
+    pub(crate) fn will_replace(&self, expected: Replaced) {
+        let (replaced, place) = Default::default();
+        self.change.get_or_init(|| Box::new(ChangeFacts { expected, replaced, place }));
     }
 
-    /// Notes a state that has the call's change.
-    pub(crate) fn has_changed(&self, state: &State) {
-        if let Some((change, place)) =
-            self.change.get().zip(state.place().and_then(|it| it.label()))
-        {
+    /// Notes what the change has replaced, and where it stands in the lineage. `now` is this node's state, unless
+    /// that is behind the fence. It has what the leader, or an earlier attempt, has done for the call.
+    pub(crate) fn has_changed(&self, replacing: Option<Replacing<'_>>, now: Option<Arc<State>>) {
+        let Some(change) = self.change.get() else { return };
+        let witnessed = self.authorship.get().and_then(|it| it.take_witnessed());
+        let (before, place) = witnessed.unwrap_or_else(|| (None, now.and_then(|it| it.place())));
+        if let Some((replacing, before)) = replacing.zip(before) {
+            change.replaced.get_or_init(|| replacing(&before));
+        }
+        if let Some(place) = place.and_then(|it| it.label()) {
             change.place.get_or_init(|| place);
         }
     }

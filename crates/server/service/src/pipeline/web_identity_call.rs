@@ -13,7 +13,7 @@ use keyward_raft::BoxFuture;
 
 use super::load::{Load, network_of};
 use super::metrics::CallName;
-use super::record::{Basis, Put, Replaced};
+use super::record::{Basis, Put, Replacing};
 use super::{Attempt, Kind, Properties};
 use crate::access::authorize::Decisions;
 use crate::access::call::{InvocationId, token_subject};
@@ -163,8 +163,8 @@ impl<E: Env> Kind<E> for WebIdentityCall<'_> {
         Ok(None)
     }
 
-    fn replaced(&self, _: &Attempt<'_, E>, _: &TrustedToken) -> Replaced {
-        Replaced::new()
+    fn replacing(&self, _: &Attempt<'_, E>, _: &TrustedToken) -> Option<Replacing<'_>> {
+        None
     }
 
     async fn execute(
