@@ -5,7 +5,7 @@ pub(crate) mod access_keys;
 mod ended_rows;
 mod former_authorities;
 pub(crate) mod forwarding;
-pub(crate) mod identity_events;
+mod identity_events;
 mod local;
 pub(crate) mod operator;
 pub(crate) mod peer_requests;

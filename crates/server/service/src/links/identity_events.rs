@@ -1,15 +1,17 @@
 //! Records the changes of who has power here that the feed of a linked Region has brought.
 
+use std::time::Duration;
+
 use keyward_audit::{Audience, Others, Value};
 use keyward_env::Env;
-use keyward_model::{AccountId, EntityKind, PrincipalArn, Region};
-use keyward_state::{Command, HomeRow, State};
+use keyward_model::{AccountId, EntityKind, KmsError, PrincipalArn, Region};
+use keyward_state::{Batch, Command, Envelope, HomeRow, State, apply};
 
 use super::RegionLinks;
 use crate::resolve::account_in;
 
 /// A row that a command may change, and the Region that it belongs to.
-pub(super) struct Named {
+struct Named {
     home: [u8; 16],
     row: Row,
 }
@@ -22,7 +24,7 @@ enum Row {
 }
 
 /// Returns the Region whose feed a command merges, and the rows in it. Sessions only use what a role has.
-pub(super) fn named_by(command: &Command, state: &State) -> Option<(Region, Vec<Named>)> {
+fn named_by(command: &Command, state: &State) -> Option<(Region, Vec<Named>)> {
     if let Command::AdoptHomeRows { from, rows, .. } = command {
         let home = state.peer_region(from)?.region_id;
         let named = |row: &HomeRow| {
@@ -118,34 +120,72 @@ impl Named {
     }
 }
 
+/// A change of who has power, and the accounts that it concerns.
+#[derive(PartialEq)]
+struct IdentityChange {
+    audience: Audience,
+    details: Vec<(&'static str, String)>,
+}
+
+/// Returns the changes that a command has made between two states.
+fn changes(command: &Command, before: &State, after: &State) -> Vec<IdentityChange> {
+    let Some((from, rows)) = named_by(command, before) else { return Vec::new() };
+    let describe = |named: Named| {
+        let (change, audience) = named.change(before, after).zip(named.audience(after))?;
+        let (subject, owner) = match named.row {
+            Row::Principal(arn) => (("principalArn", arn.to_string()), None),
+            Row::Entity(_, arn) => (("entityArn", arn), None),
+            Row::AccessKey(owner, id) => {
+                (("accessKeyId", id), Some(("ownerArn", owner.to_string())))
+            }
+            Row::Authority(fingerprint) => (("fingerprint", hex::encode(fingerprint)), None),
+        };
+        let details = [("region", from.to_string()), subject, ("change", change.to_owned())];
+        Some(IdentityChange { audience, details: details.into_iter().chain(owner).collect() })
+    };
+    rows.into_iter().filter_map(describe).collect()
+}
+
 impl<E: Env> RegionLinks<E> {
-    pub(super) fn record_identities(
+    /// Applies a command, and records its changes of identities. The records come first, so that a crash loses
+    /// none. If the command fails then, the next pull brings the changes again.
+    pub(super) async fn change_recorded(
         &self,
-        (from, rows): (Region, Vec<Named>),
-        before: &State,
-        after: &State,
-    ) {
-        for named in rows {
-            let Some((change, audience)) = named.change(before, after).zip(named.audience(after))
-            else {
-                continue;
-            };
-            let owner = match &named.row {
-                Row::AccessKey(owner, _) => Some(owner.clone()),
-                _ => None,
-            };
-            let (member, name) = match named.row {
-                Row::Principal(arn) => ("principalArn", arn.to_string()),
-                Row::Entity(_, arn) => ("entityArn", arn),
-                Row::AccessKey(_, id) => ("accessKeyId", id),
-                Row::Authority(fingerprint) => ("fingerprint", hex::encode(fingerprint)),
-            };
-            let details = [("region", from.as_str()), (member, &name), ("change", change)];
+        deadline: Duration,
+        command: Command,
+    ) -> Result<(), KmsError> {
+        let before = self.host.node.state();
+        if named_by(&command, &before).is_none_or(|(_, rows)| rows.is_empty()) {
+            return self.host.change(deadline, command).await.map(drop);
+        }
+        let (envelope, mut after) =
+            (Envelope::new([0; 16], before.date(), command.clone()), State::clone(&before));
+        drop(apply(&mut after, &mut Batch::default(), &envelope));
+        let expected = changes(&envelope.command, &before, &after);
+        self.record_identities(&expected).await;
+        self.host.change(deadline, command).await?;
+        let mut others = changes(&envelope.command, &before, &self.host.node.state());
+        if others != expected {
+            others.retain(|it| !expected.contains(it));
+            self.record_identities(&others).await;
+        }
+        Ok(())
+    }
+
+    /// A trail that takes no records must not hold back a revocation, so it gets them later.
+    async fn record_identities(&self, changes: &[IdentityChange]) {
+        const NAME: &str = "SynchronizeIdentity";
+        let (audit, env) = (&self.host.audit, self.host.env());
+        for (at, IdentityChange { audience, details }) in changes.iter().enumerate() {
             let details =
-                details.into_iter().chain(owner.as_ref().map(|it| ("ownerArn", it.as_str())));
-            let details = Vec::from_iter(details.map(|(member, text)| (member, Value::Str(text))));
-            let now = self.host.node.record_time();
-            self.host.audit.event_for((&audience, None), "SynchronizeIdentity", now, "", &details);
+                Vec::from_iter(details.iter().map(|(member, text)| (*member, Value::Str(text))));
+            // The records before the last are written with it.
+            let is_last = at + 1 == changes.len();
+            if !is_last
+                || audit.required_event_for(audience, env, (NAME, ""), &details).await.is_err()
+            {
+                audit.event_for((audience, None), NAME, self.host.node.record_time(), "", &details);
+            }
         }
     }
 }

@@ -74,10 +74,8 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
                 _ => Vec::new(),
             };
             let before = self.host.node.state();
-            let identities = super::identity_events::named_by(&command, &before);
-            self.host.change(deadline, command).await?;
+            self.change_recorded(deadline, command).await?;
             let state = self.host.node.state();
-            identities.into_iter().for_each(|named| self.record_identities(named, &before, &state));
             self.charge_for(&before, &state, &synchronized).await;
             for key in synchronized {
                 // The name of this event in AWS CloudTrail.
