@@ -1,5 +1,6 @@
 """Each kind of caller looks for the marks of another account, and of a key that its link does not name."""
 
+import concurrent.futures
 import json
 import re
 import types
@@ -145,7 +146,7 @@ def questions(world, keys):
         request = kms_request("ListRetirableGrants", {"RetiringPrincipal": f"{account}:user/plain"})
         yield "kms", "ListRetirableGrants", request
     choices = {
-        "KeyId": [*keys, *(key.split("/")[1] for key in keys)],
+        "KeyId": [*keys, *(key.split("/")[-1] for key in keys)],
         "Principal": [f"{OTHER_IAM}:user/plain", f"{IAM}:user/admin"],
         "ApprovalId": world.requests,
         "RequestId": world.calls,
@@ -231,6 +232,50 @@ def test_a_narrow_link_cannot_tell_the_alias_of_a_local_key_from_a_missing_one(w
         assert world.local.split("/")[1] not in errors[0]
     for key in [world.local, uuid.uuid4()]:
         assert "names only replicated keys" in narrow.fails(f"key describe {key}")
+
+
+def test_no_call_tells_a_narrow_link_that_a_local_key_exists(world):
+    local, absent = world.local.split("/")[1], str(uuid.uuid4())
+
+    def answers(key):
+        for service, name, request in questions(world, [key]):
+            if key.split("/")[-1] in str(request):
+                answer = world.viewers["narrow"](service, name, request).replace(key.split("/")[-1], "KEY")
+                yield name, re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}", "ID", answer)
+
+    for form in ["{}", world.local.replace(local, "{}")]:
+        pairs = list(zip(answers(form.format(local)), answers(form.format(absent)), strict=True))
+        assert len(pairs) > len(OPERATIONS) and [it for it in pairs if it[0] != it[1]] == []
+
+
+def test_each_owner_of_a_reencryption_sees_the_side_of_its_own_key(world):
+    caller = WithCertificate(world.site, mark("borrower")).kms
+    source = new_key(world.viewers["admin"], *(allow("kms:*", to=root(it)) for it in [ACCOUNT, OTHER_ACCOUNT]), owner="x")
+    sides = {"SourceEncryptionContext": {"a": "from"}, "DestinationEncryptionContext": {"a": "to"}}
+    plain = {"KeyId": source, "Plaintext": b"x", "EncryptionContext": sides["SourceEncryptionContext"]}
+    blob = caller.Encrypt(stubs.messages.EncryptRequest(**plain)).CiphertextBlob
+    caller.ReEncrypt(stubs.messages.ReEncryptRequest(CiphertextBlob=blob, DestinationKeyId=world.private, **sides))
+    [event] = [it for it in events(world.people["admin"], "ReEncrypt") if source in str(it)]
+    assert event["requestParameters"]["sourceEncryptionContext"] == {"a": "from"}
+    assert "destination" not in str(event)
+
+
+def test_concurrent_changes_on_all_nodes_each_name_what_they_replaced(binary):
+    with Regions(binary, "--nodes=3", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        key, channels = site("key create --description 0")["KeyId"], stubs.channels(site.env)
+
+        def describe(number):
+            kms = stubs.services.KeyServiceStub(channels[number % 3])
+            for at in range(10):
+                kms.UpdateKeyDescription(stubs.messages.UpdateKeyDescriptionRequest(KeyId=key, Description=f"{number}-{at}"))
+
+        with concurrent.futures.ThreadPoolExecutor(6) as pool:
+            list(pool.map(describe, range(6)))
+        found = events(site, "UpdateKeyDescription")
+        replaced = [it["additionalEventData"]["keyward"]["replaced"]["description"] for it in found]
+        written = [it["requestParameters"]["description"] for it in found]
+        assert sorted([*replaced, site(f"key describe {key}")["Description"]]) == sorted(["0", *written])
 
 
 def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):

@@ -138,11 +138,14 @@ pub(super) fn hide_other_keys(
     };
     let Some(Json::Array(resources)) = event.get_mut("resources") else { return };
     let is_hidden = |it: &mut Json| it["accountId"] != account && !is_allowed(&it["accountId"]);
-    // These describe both keys of a ReEncrypt.
+    let side = if resources.first_mut().is_some_and(is_hidden) { "destination" } else { "source" };
+    // These describe both keys of a ReEncrypt, whose source comes first.
     if resources.extract_if(.., is_hidden).count() > 0 && reader == Owner {
         take(event, "errorMessage");
         take(&mut event["additionalEventData"], "keyMaterialId");
-        event["requestParameters"] = Json::Null;
+        if let Json::Object(parameters) = &mut event["requestParameters"] {
+            parameters.retain(|name, _| name.starts_with(side));
+        }
     }
 }
 

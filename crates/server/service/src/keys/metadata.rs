@@ -291,17 +291,8 @@ impl<E: Env> Keys<E> {
         let (state, reach) = (ctx.state, ctx.requester.key_reach());
         let of_key = |key| state.list_aliases(resolver.account, key, after.as_ref(), limit);
         let page = match target {
-            _ if !reach.is_limited() => of_key(target),
-            Some(key) => match reach.denial(state, Some(&key)) {
-                Some(why) => {
-                    return Err(ctx.requester.denied(
-                        ctx.operation.action(),
-                        "*",
-                        &format!("because {why}"),
-                    ));
-                }
-                None => of_key(target),
-            },
+            None if !reach.is_limited() => of_key(None),
+            Some(_) => of_key(target),
             None => {
                 let names = reach
                     .keys(state, resolver.account, None)

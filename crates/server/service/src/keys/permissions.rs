@@ -135,7 +135,12 @@ impl CallContext<'_> {
                 )?;
             }
             Request::RetireGrant(r) => {
-                return self.permit_retirement(r).map(|key| self.key = Some(key));
+                let in_token = grants::named_by_token(request).map(|(key, _)| key.to_string());
+                let key = self.permit_retirement(r).map_err(|error| {
+                    self.denial_of_key_id(r.key_id.as_deref().or(in_token.as_deref()))
+                        .unwrap_or(error)
+                });
+                return key.map(|key| self.key = Some(key));
             }
             Request::ListRetirableGrants(r) if self.retiring_service(r).is_some() => return Ok(()),
             Request::ListRetirableGrants(_)
@@ -143,6 +148,11 @@ impl CallContext<'_> {
             {
                 let account = principal.parse().ok().map(|account: AccountId| account.root_arn());
                 return self.permit(action, account.as_deref().unwrap_or(principal));
+            }
+            Request::ListAliases(r)
+                if let Some(denial) = self.denial_of_key_id(r.key_id.as_deref()) =>
+            {
+                return Err(denial);
             }
             // A deleted key has no policy any more.
             Request::GetKeyDeletionStatus(r) if let Some(deleted) = self.tombstone(&r.key_id) => {
@@ -238,6 +248,10 @@ impl CallContext<'_> {
             .map_err(|error| self.denial_of_link(&name, is_source).unwrap_or(error))
     }
 
+    fn denial_of_key_id(&self, text: Option<&str>) -> Option<KmsError> {
+        self.denial_of_link(&KeyName { text: text?, member: "keyId", alias: false }, false)
+    }
+
     /// A key or an alias that a link does not name must look like one that does not exist. A missing
     /// multi-Region key may be on its way.
     #[cold]
@@ -245,11 +259,11 @@ impl CallContext<'_> {
         let found = self.resolver().find(name);
         let id = name.text.rsplit_once(":key/").map_or(name.text, |(_, id)| id).parse::<KeyId>();
         let resource = match id {
-            Ok(id) if found.is_err() && !id.is_multi_region() => {
-                key_arn(self.region, self.requester.account(), id)
-            }
+            Ok(id) if found.is_err() && id.is_multi_region() => return None,
+            Ok(_) if name.text.starts_with("arn:") => name.text.to_owned(),
+            Ok(id) => key_arn(self.region, self.requester.account(), id),
             Err(_) if name.alias && name.text.contains("alias/") => name.text.to_owned(),
-            _ => return None,
+            Err(_) => return None,
         };
         let why = self
             .requester
