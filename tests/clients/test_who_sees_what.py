@@ -250,7 +250,9 @@ def test_no_call_tells_a_narrow_link_that_a_local_key_exists(world):
 
 def test_each_owner_of_a_reencryption_sees_the_side_of_its_own_key(world):
     caller = WithCertificate(world.site, mark("borrower")).kms
-    source = new_key(world.viewers["admin"], *(allow("kms:*", to=root(it)) for it in [ACCOUNT, OTHER_ACCOUNT]), owner="x")
+    source = new_key(
+        world.viewers["admin"], *(allow("kms:*", to=root(it)) for it in [ACCOUNT, OTHER_ACCOUNT]), owner="x"
+    )
     sides = {"SourceEncryptionContext": {"a": "from"}, "DestinationEncryptionContext": {"a": "to"}}
     plain = {"KeyId": source, "Plaintext": b"x", "EncryptionContext": sides["SourceEncryptionContext"]}
     blob = caller.Encrypt(stubs.messages.EncryptRequest(**plain)).CiphertextBlob
@@ -268,7 +270,9 @@ def test_concurrent_changes_on_all_nodes_each_name_what_they_replaced(binary):
         def describe(number):
             kms = stubs.services.KeyServiceStub(channels[number % 3])
             for at in range(10):
-                kms.UpdateKeyDescription(stubs.messages.UpdateKeyDescriptionRequest(KeyId=key, Description=f"{number}-{at}"))
+                kms.UpdateKeyDescription(
+                    stubs.messages.UpdateKeyDescriptionRequest(KeyId=key, Description=f"{number}-{at}")
+                )
 
         with concurrent.futures.ThreadPoolExecutor(6) as pool:
             list(pool.map(describe, range(6)))

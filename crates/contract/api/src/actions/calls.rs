@@ -256,7 +256,7 @@ actions! {
     keyward:SearchIdentities([Principal Text IdentityKind Marker MaxItems]) -> FoundIdentities,
         H::SearchIdentities, read(AnyOf(&["iam:ListUsers", "iam:ListRoles"]), Account);
     keyward:CheckPermissions([Actions KeyId]) -> OwnPermissions,
-        H::CheckPermissions, read(Themselves, Account);
+        H::CheckPermissions, read(Themselves, NamedKeys);
     keyward:ListKeyAccess(KeyId [Text Show Since Marker MaxItems]) -> KeyAccess,
         H::ListKeyAccess, read(AnyOf(&["keyward:WhoCan", "keyward:GetUsage"]), NamedKeys);
     // A policy of the caller's choice can probe principals, as a simulation can.
