@@ -1,6 +1,7 @@
 """The process of a PKCS#11 module (docs/reference/hsm.md)."""
 
 import os
+import shutil
 import signal
 from pathlib import Path
 
@@ -138,3 +139,22 @@ def test_a_restore_warns_if_a_file_replaces_the_token(binary, tmp_path, token):
         assert "one that you have removed" in warnings("with-token")
         (node.directory / "root.key").unlink()
         assert "No root of the snapshot is a plain file" in warnings("with-token")
+
+
+def test_a_module_starts_again_after_an_upgrade_has_changed_its_link(binary, tmp_path, token):
+    link, old, new = (tmp_path / f"module.so{ending}" for ending in ["", ".1", ".2"])
+    link.symlink_to(shutil.copy(SOFTHSM, old))
+    token.add_token("root")
+    root = {"provider": "pkcs11", "module": str(link), "token_label": "root", "key_label": "root"}
+    root["pin_file"] = write_secret(tmp_path / "pin", PIN)
+    with open_site(binary, tmp_path) as site:
+        node = site.machine(root)
+        node.variables = token.variables
+        node.initialize()
+        running = process_of(node, old)
+        link.unlink()
+        link.symlink_to(old.rename(new))
+        os.kill(running, signal.SIGKILL)
+        wait_until(lambda: process_of(node, new))
+        node.wait_for("pkcs11:", "healthy")
+        node("cluster rotate-domain-key")

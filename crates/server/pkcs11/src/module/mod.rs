@@ -34,7 +34,7 @@ use crate::Pkcs11Error;
 use crate::root::PinGuard;
 
 /// All modules that were used. They stay, with what is known about their PINs.
-static MODULES: Mutex<BTreeMap<PathBuf, Arc<Module>>> = Mutex::new(BTreeMap::new());
+static MODULES: Mutex<Vec<Arc<Module>>> = Mutex::new(Vec::new());
 
 /// A token's label and serial number. All tokens in one TPM have the same serial number.
 type TokenId = (String, String);
@@ -65,7 +65,8 @@ const INSIDE_MAX: Duration = Duration::from_millis(500);
 
 #[derive(Default)]
 pub(crate) struct Module {
-    path: PathBuf,
+    /// The paths under which it was loaded. An upgrade of its package can lead their links to another file.
+    paths: Mutex<Vec<PathBuf>>,
     /// Locked while a process starts.
     process: Mutex<Option<Arc<Process>>>,
     /// The longest timeout of its roots, in seconds.
@@ -82,7 +83,7 @@ pub(crate) struct Module {
 /// Finalizes every PKCS#11 module, so that its device is free once this process has exited. Later
 /// searches for a token block.
 pub fn finalize_pkcs11_modules() {
-    let modules: Vec<Arc<Module>> = MODULES.lock().values().map(Arc::clone).collect();
+    let modules = MODULES.lock().clone();
     for module in modules {
         // A child that hangs while it starts ends with this process.
         if let Some(process) = module.process.try_lock_for(INSIDE_MAX) {
@@ -92,12 +93,29 @@ pub fn finalize_pkcs11_modules() {
     }
 }
 
+fn file_of(path: &Path) -> Result<PathBuf, Error> {
+    path.canonicalize().map_err(|error| Error::NotLoaded(error.to_string()))
+}
+
 impl Module {
     /// Returns a module whose process runs. It counts as hanging only after `patience`, or later.
     pub(crate) fn load(path: &Path, patience: Duration) -> Result<Arc<Self>, Error> {
-        let path = path.canonicalize().map_err(|error| Error::NotLoaded(error.to_string()))?;
-        let create = |path: &PathBuf| Arc::new(Self { path: path.clone(), ..Self::default() });
-        let module = Arc::clone(MODULES.lock().entry(path).or_insert_with_key(create));
+        let file = file_of(path)?;
+        let module = {
+            let mut all = MODULES.lock();
+            let is_same = |it: &PathBuf| file_of(it).is_ok_and(|it| it == file);
+            all.iter().find(|it| it.paths.lock().iter().any(is_same)).cloned().unwrap_or_else(
+                || {
+                    let new = Arc::new(Self {
+                        paths: Mutex::new(vec![path.to_owned()]),
+                        ..Self::default()
+                    });
+                    all.push(Arc::clone(&new));
+                    new
+                },
+            )
+        };
+        module.add_path(path);
         module.patience.fetch_max(patience.as_secs(), Ordering::Relaxed);
         module.process()?;
         Ok(module)
@@ -107,8 +125,27 @@ impl Module {
         let mut process = self.process.lock();
         match process.as_ref().filter(|process| process.is_running()) {
             Some(running) => Ok(Arc::clone(running)),
-            None => Ok(Arc::clone(process.insert(Process::start(&self.path, &self.patience)?))),
+            None => Ok(Arc::clone(process.insert(Process::start(&self.file()?, &self.patience)?))),
         }
+    }
+
+    fn add_path(&self, path: &Path) {
+        let mut paths = self.paths.lock();
+        if paths.iter().all(|known| known != path) {
+            paths.push(path.to_owned());
+        }
+    }
+
+    /// Returns the file to which the first of its paths that still exists leads now.
+    fn file(&self) -> Result<PathBuf, Error> {
+        let paths = self.paths.lock();
+        file_of(
+            paths
+                .iter()
+                .find(|path| path.exists())
+                .or(paths.first())
+                .map_or(Path::new(""), PathBuf::as_path),
+        )
     }
 
     /// Enters the module. The returned epoch does not change while the guard is held.
