@@ -440,12 +440,13 @@ impl<K: SigningKey> Authority<K> {
         let mut names = vec![SanType::URI(
             Ia5String::try_from(uri.as_str()).map_err(AuthorityError::Internal)?,
         )];
-        for host in hosts {
+        // A name may end with the dot of DNS's root, which a certificate must not have.
+        for host in hosts.iter().map(|host| host.trim_end_matches('.')) {
             names.push(match host.parse() {
                 Ok(address) => SanType::IpAddress(address),
-                Err(_) => SanType::DnsName(
-                    Ia5String::try_from(host.as_str()).map_err(AuthorityError::Internal)?,
-                ),
+                Err(_) => {
+                    SanType::DnsName(Ia5String::try_from(host).map_err(AuthorityError::Internal)?)
+                }
             });
         }
         params.subject_alt_names = names;

@@ -250,7 +250,7 @@ pub(crate) fn host_of(address: &str) -> Result<&str, KmsError> {
     let parts = address
         .rsplit_once(':')
         .filter(|(host, port)| !host.is_empty() && port.parse::<u16>().is_ok_and(|port| port != 0));
-    parts.map(|(host, _)| host.trim_matches(['[', ']'])).ok_or_else(|| {
+    parts.map(|(host, _)| host.trim_matches(['[', ']']).trim_end_matches('.')).ok_or_else(|| {
         KmsError::validation(format!("'{address}' is not an address: expected host:port"))
     })
 }
