@@ -77,7 +77,7 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
         return Err(Failure::usage(format!("{arn} exists, but is not an operator"))
             .next("choose another name: --operator NAME"));
     }
-    let offline_hsm = OfflineHsm::open(&config, &args.node.roots, false).await?;
+    let offline_hsm = OfflineHsm::open(&config, &args.node.roots, "").await?;
     OfflineHsm::open_domain_keys(&offline_hsm.hsm, &state).await?;
     let authority = open_authority(&offline_hsm.hsm, &facts).map_err(Failure::from_error)?;
     let (key, public_key) = match &args.public_key {

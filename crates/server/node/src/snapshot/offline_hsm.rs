@@ -30,6 +30,10 @@ pub struct OfflineHsm {
     placeholder: RootId,
 }
 
+/// For [`OfflineHsm::open`], in a command that takes a recovery key.
+pub const OR_RECOVERY_KEY: &str =
+    " A snapshot may also open with the recovery key: --recovery-key FILE";
+
 impl OfflineHsm {
     /// Returns an HSM that can open nothing yet.
     fn new(section: &HsmSection) -> Result<Self, Failure> {
@@ -59,9 +63,17 @@ impl OfflineHsm {
         Ok(Self { recovery_key: Some(key), ..offline })
     }
 
-    /// Returns an HSM with the roots that [`Self::add_roots`] opens.
-    pub async fn open(config: &Config, node: &RootsArgs, create: bool) -> Result<Self, Failure> {
-        Self::new(&config.hsm)?.add_roots(config, node, create).await
+    /// Returns an HSM with the roots that [`Self::add_roots`] opens. `or_else` names another way that the command
+    /// has, in case none opens.
+    pub async fn open(config: &Config, node: &RootsArgs, or_else: &str) -> Result<Self, Failure> {
+        let opened = Self::new(&config.hsm)?.add_roots(config, node, false).await?;
+        if opened.hsm.roots().iter().any(|root| root.id != opened.placeholder) {
+            return Ok(opened);
+        }
+        Err(Failure::new(format!("no root could be opened:\n  {}", opened.unavailable.join("\n  "))).next(format!(
+            "check [root] in the configuration, or pass another node's configuration: --roots-of FILE. If a \
+             token's module needs variables from the node's unit, set them here too.{or_else}"
+        )))
     }
 
     /// Opens the roots of the node, and those of other nodes. With `create`, the node's own root is
@@ -77,16 +89,6 @@ impl OfflineHsm {
             .blocking(move || roots::open_offline(&own, &node.roots_of, &node.share, create))
             .await?;
         let ids = own.iter().map(|root| root.identity().clone()).collect();
-        if own.is_empty() && others.is_empty() && self.recovery_key.is_none() && !create {
-            return Err(Failure::new(format!(
-                "no root could be opened:\n  {}",
-                unavailable.join("\n  ")
-            ))
-            .next(
-                "set [root] in the configuration, or pass another node's configuration: --roots-of \
-                 FILE. A snapshot may also open with the recovery key: --recovery-key FILE",
-            ));
-        }
         for root in own.into_iter().chain(others) {
             match self.hsm.add_root(root) {
                 Ok(()) | Err(HsmError::DuplicateRoot(_)) => {}

@@ -57,7 +57,11 @@ pub async fn verify(
         Some(key) => (OfflineHsm::unlock(&args.file, key, None).await?, None),
         None => {
             let config = node_config(&args.node.config, &header)?;
-            (OfflineHsm::open(&config, &args.node.roots, false).await?, Some(config))
+            (
+                OfflineHsm::open(&config, &args.node.roots, super::offline_hsm::OR_RECOVERY_KEY)
+                    .await?,
+                Some(config),
+            )
         }
     };
     let content = SnapshotContent::read(reader, &offline_hsm).await?;

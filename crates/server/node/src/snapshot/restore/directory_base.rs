@@ -41,7 +41,7 @@ pub async fn snapshot_newest_directory(args: &RestoreArgs, file: &Path) -> Resul
     };
     let config = setup::planned_config(&args.node, &facts.region, TimerProfile::Default)?;
     target::check_node(args, &config)?;
-    let hsm = OfflineHsm::open(&config, &target::roots_to_open(args), false).await?.hsm;
+    let hsm = OfflineHsm::open(&config, &target::roots_to_open(args), "").await?.hsm;
     let opened = OfflineHsm::open_domain_keys(&hsm, &state).await;
     opened.map_err(|error| Failure::from_error(error).about(directory.display()).next(NEXT))?;
     let mut out = BufWriter::new(File::create_new(file).map_err(io_error("create", file))?);

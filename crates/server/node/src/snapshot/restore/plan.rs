@@ -24,7 +24,7 @@ use crate::config::{Config, TimerProfile};
 use crate::roots::RootSpec;
 use crate::setup;
 use crate::snapshot::content::{SnapshotContent, reopen};
-use crate::snapshot::offline_hsm::OfflineHsm;
+use crate::snapshot::offline_hsm::{OR_RECOVERY_KEY, OfflineHsm};
 use crate::snapshot::restore_error::RestoreError;
 use crate::snapshot::running_members::{describe, query_members};
 use crate::snapshot::verify::node_config;
@@ -197,7 +197,7 @@ async fn open_hsm(
             let unlocked = OfflineHsm::unlock(&args.file, key, existing.as_ref()).await?;
             unlocked.add_roots(&config, &roots, false).await
         }
-        None => OfflineHsm::open(&config, &roots, false).await,
+        None => OfflineHsm::open(&config, &roots, OR_RECOVERY_KEY).await,
     }
 }
 
