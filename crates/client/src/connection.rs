@@ -3,6 +3,7 @@
 mod backlog;
 mod changes;
 mod channel;
+mod members;
 mod typed;
 
 use std::collections::BTreeMap;
@@ -29,6 +30,7 @@ use tonic::{Request, Response, Status};
 use x509_parser::parse_x509_certificate;
 
 use self::channel::NodeChannel;
+use self::members::Members;
 use crate::error::transport::Break;
 use crate::error::{CallError, DetailedError, Details};
 use crate::session::{Session, SessionConfig, SessionConfigError};
@@ -114,6 +116,9 @@ pub enum Retry {
 pub struct Client {
     endpoints: Vec<String>,
     channels: Vec<NodeChannel>,
+    /// How many of these the configuration names. The others are remembered members.
+    configured: usize,
+    members: Option<Members>,
     /// The index of the node that responded last.
     preferred: AtomicUsize,
     timeout: Duration,
@@ -165,6 +170,8 @@ impl Client {
         Ok(Self {
             endpoints: config.endpoints.clone(),
             channels,
+            configured: config.endpoints.len(),
+            members: None,
             preferred: AtomicUsize::new(0),
             timeout: config.timeout,
             is_foreign: !authorities.iter().any(|authority| issued_by(&chain[0], authority)),
@@ -177,12 +184,22 @@ impl Client {
     pub fn with_session(config: SessionConfig) -> Result<Self, SessionConfigError> {
         let timeout = config.timeout;
         let session = Session::new(config)?;
-        let (endpoints, channels) = session
+        let (endpoints, channels): (Vec<_>, _) = session
             .channels()
             .map(|(url, channel)| (url, NodeChannel::of_session(channel)))
             .unzip();
         let (preferred, session) = (AtomicUsize::new(0), Some(session));
-        Ok(Self { endpoints, channels, preferred, timeout, is_foreign: false, session })
+        let (configured, members) = (endpoints.len(), None);
+        Ok(Self {
+            endpoints,
+            channels,
+            configured,
+            members,
+            preferred,
+            timeout,
+            is_foreign: false,
+            session,
+        })
     }
 
     async fn renew_session(&self) -> Result<(), DetailedError> {
@@ -195,7 +212,7 @@ impl Client {
     /// Returns the addresses of the nodes.
     #[must_use]
     pub fn endpoints(&self) -> &[String] {
-        &self.endpoints
+        &self.endpoints[..self.configured]
     }
 
     /// Calls the key service once, on the preferred node, without retries. If that node does not
@@ -231,7 +248,7 @@ impl Client {
             (error.retryable || error.code.is_none()) && error.throttle.is_none()
         };
         if result.as_ref().is_err_and(is_unavailable) {
-            let next = (node + 1) % self.channels.len();
+            let next = (node + 1) % self.configured;
             // Several calls to the node may fail at the same time. Only the first one changes the
             // preference.
             let _ =
@@ -280,8 +297,14 @@ impl Client {
         let mut last: Option<DetailedError> = None;
         let end = RealEnv.boot_now() + self.timeout;
         for round in 0..ROUNDS_MAX {
-            for step in 0..count {
-                let node = (first + step) % count;
+            let configured = (0..self.configured).map(|step| (first + step) % self.configured);
+            let members = (self.configured..count).filter(|it| round == 0 && *it != first);
+            for node in (first >= self.configured)
+                .then_some(first)
+                .into_iter()
+                .chain(configured)
+                .chain(members)
+            {
                 let error = match call(node).await {
                     Ok(response) => {
                         self.preferred.store(node, Ordering::Relaxed);
@@ -301,7 +324,9 @@ impl Client {
                     }
                     RealEnv.sleep(wait).await;
                 }
-                if last.as_ref().is_none_or(|last| error.rank() >= last.rank()) {
+                // A remembered member may be gone, or behind a firewall.
+                let counts = node < self.configured || error.code.is_some();
+                if last.as_ref().is_none_or(|last| counts && error.rank() >= last.rank()) {
                     last = Some(error);
                 }
             }
@@ -349,6 +374,9 @@ impl Client {
         match result.unwrap_or_else(|| Err(Status::deadline_exceeded("the call timed out"))) {
             Ok(response) => {
                 waiting.served(RealEnv.boot_now());
+                if let Some(members) = &self.members {
+                    members.learn(response.metadata());
+                }
                 Ok(response.into_inner())
             }
             Err(status) => {
@@ -518,6 +546,8 @@ mod tests {
         let client = Client {
             endpoints: vec!["kms-1:7100".to_owned()],
             channels: vec![NodeChannel::new(Endpoint::from_static("https://kms-1:7100"))],
+            configured: 1,
+            members: None,
             preferred: AtomicUsize::new(0),
             timeout: Duration::from_secs(1),
             is_foreign: false,
@@ -541,6 +571,8 @@ mod tests {
             let client = Client {
                 endpoints: vec!["kms-1:7100".to_owned()],
                 channels: Vec::new(),
+                configured: 1,
+                members: None,
                 preferred: AtomicUsize::new(0),
                 timeout: Duration::from_secs(1),
                 is_foreign,

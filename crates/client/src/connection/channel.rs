@@ -60,6 +60,6 @@ impl Client {
             None => true,
             Some(code) => error.retryable && code != "ThrottlingException",
         };
-        matches!(&self.channels[..], [only] if is_unavailable && only.replace())
+        matches!(self.channels.get(..self.configured), Some([only]) if is_unavailable && only.replace())
     }
 }

@@ -122,6 +122,8 @@ pub const RECEIPT_BYTES_PER_REGION_MAX: u64 = 128 << 20;
 pub const RECEIPT_BYTES_PER_ACCOUNT_MIN: u64 = 1 << 20;
 /// The request header with the id that a client sends with all attempts of a call.
 pub const INVOCATION_ID_HEADER: &str = "amz-sdk-invocation-id";
+/// The header in which a response to an operator or a backup job lists the addresses of the members.
+pub const MEMBERS_HEADER: &str = "keyward-members";
 /// The header of gRPC responses to actions that has the window for retries, in seconds. A Region
 /// that does not recognize retries omits it.
 pub const RETRY_WINDOW_HEADER: &str = "keyward-retry-window";

@@ -186,7 +186,7 @@ pub async fn cluster(
             print_done(
                 format,
                 &format!(
-                    "node {node} has retired, and has erased its data. The CA stays. Replace its address wherever clients or backup jobs name it.\nArchive its audit directory, and then erase its disk: see \"Retire\" in docs/operate/nodes.md"
+                    "node {node} has retired, and has erased its data. The CA stays. Replace its address in your balancer, and wherever clients name it.\nArchive its audit directory, and then erase its disk: see \"Retire\" in docs/operate/nodes.md"
                 ),
             );
         }

@@ -51,7 +51,24 @@ impl OperatorServiceHandler {
                 Err(record_rejection(&self.kms, call.rpc, None, &call.trace, error).await)
             }
         };
-        respond(result, id)
+        let mut response = respond(result, id)?;
+        if let Some(members) = self.members_header() {
+            response.metadata_mut().insert(keyward_model::limits::MEMBERS_HEADER, members);
+        }
+        Ok(response)
+    }
+
+    /// A caller that knows only a balancer needs these addresses while no node is ready. Those of a development
+    /// Region would lead around its faults.
+    fn members_header(&self) -> Option<tonic::metadata::AsciiMetadataValue> {
+        self.kms
+            .node()
+            .state()
+            .region
+            .as_ref()
+            .filter(|facts| facts.purpose == Purpose::Production)?;
+        let members = self.kms.node().members().into_iter().map(|member| member.address);
+        Vec::from_iter(members).join(",").parse().ok()
     }
 
     fn initialization_request(

@@ -80,8 +80,15 @@ pub struct ConnectArgs {
 }
 
 /// Returns a client. Errors about the credentials name their `files`.
-fn client(config: &ClientConfig, files: [&Option<PathBuf>; 2]) -> Result<Client, Failure> {
-    Client::new(config).map_err(|error| match (&error, files) {
+fn client(
+    config: &ClientConfig,
+    files: [&Option<PathBuf>; 2],
+    is_operator: bool,
+) -> Result<Client, Failure> {
+    // Whoever passes --endpoint means that node.
+    let new =
+        if is_operator && !has_option("--endpoint") { crate::members::client } else { Client::new };
+    new(config).map_err(|error| match (&error, files) {
         (ConfigError::Expired(_), [Some(cert), _]) => Failure::from(error).about(cert.display()),
         (ConfigError::KeyMismatch | ConfigError::Tls(_), [Some(cert), Some(key)]) => {
             Failure::from(error).about(format_args!("{} and {}", cert.display(), key.display()))
@@ -101,7 +108,7 @@ impl ConnectArgs {
         if self.has_session() {
             return self.session_client();
         }
-        client(&self.config()?, [&self.cert, &self.key])
+        client(&self.config()?, [&self.cert, &self.key], false)
     }
 
     /// Returns the configuration of a client that calls as the principal of `--cert`.
@@ -142,9 +149,9 @@ impl ConnectArgs {
         self.refuse_session()?;
         match (&self.operator_cert, &self.operator_key) {
             (Some(_), Some(_)) if !self.cert_overrides_operator() => {
-                client(&self.operator_config()?, [&self.operator_cert, &self.operator_key])
+                client(&self.operator_config()?, [&self.operator_cert, &self.operator_key], true)
             }
-            _ => self.client(),
+            _ => client(&self.config()?, [&self.cert, &self.key], true),
         }
     }
 

@@ -3,7 +3,7 @@
 //!
 //! # Files
 //! * `connect.rs`: the options that connect a command to a Region. `session.rs`: those for a
-//!   caller without a certificate. `aws_credentials.rs` reads an access key.
+//!   caller without a certificate. `aws_credentials.rs` reads an access key. `members.rs` remembers the nodes.
 //! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
@@ -20,6 +20,7 @@ mod failure;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod members;
 mod new_file;
 mod old_fields;
 pub mod output;
