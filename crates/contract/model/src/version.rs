@@ -46,6 +46,8 @@ impl RegionVersion {
     pub const STORE_RECORDS: Self = Self(18);
     /// Added void requests, and left the reports of backups to their identities.
     pub const VOID_REQUESTS: Self = Self(18);
+    /// Added the admitted kinds of roots, the free space of nodes, and calls to key stores through other nodes.
+    pub const NODE_FACTS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

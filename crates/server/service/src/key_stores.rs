@@ -6,6 +6,7 @@
 //! * `slot.rs` has what the node knows of one store, and `link.rs` one connection.
 //! * `connection.rs` connects, checks the health, and reconnects. `login.rs` tries a token's PIN.
 //! * `calls.rs` uses a store, within the limits of `places.rs`. `errors.rs` has AWS's errors.
+//! * `relay.rs` uses it through another node.
 //! * `destruction.rs` destroys deleted keys in a token. `inventory.rs` compares the token's keys
 //!   with the state.
 //! * `report.rs` explains a store's trouble. `operator.rs` has the RPCs that register tokens.
@@ -19,6 +20,7 @@ mod link;
 mod login;
 pub(crate) mod operator;
 mod places;
+mod relay;
 pub(crate) mod report;
 mod slot;
 
@@ -140,6 +142,7 @@ impl<E: Env> KeyStores<E> {
                     self.take_inventory_if_due(slot, &link, &token);
                 }
                 Some((Status::Down(_), link)) => {
+                    self.find_relay_if_due(&link);
                     failing += 1;
                     in_tokens += u32::from(
                         link.store.cluster().is_some() && state.keys_in_store(&slot.id) > 0,

@@ -2,6 +2,7 @@
 
 pub(crate) mod quota;
 pub(crate) mod roots;
+pub(crate) mod stores;
 
 use std::time::Duration;
 
@@ -54,6 +55,12 @@ pub(crate) enum AppRequest {
     NodeKeys(#[serde(with = "keyward_state::codec::Requires::<12>")] ()),
     /// Tells a node that has left the Region in this history to erase its data.
     Erase(#[serde(with = "keyward_state::codec::Requires::<12>")] [u8; 16]),
+    /// Asks whether the receiver is connected to a custom key store.
+    ReachesStore(
+        #[serde(with = "keyward_state::codec::Requires::<18>")] keyward_model::CustomKeyStoreId,
+    ),
+    /// Asks the receiver to use a key in its store. The sender has authorized the caller.
+    UseStore(#[serde(with = "keyward_state::codec::Requires::<18>")] Box<stores::StoreRequest>),
 }
 
 impl AppRequest {
@@ -64,10 +71,12 @@ impl AppRequest {
             | Self::Admitted
             | Self::TrailEnd
             | Self::Faults(())
+            | Self::ReachesStore(_)
             | Self::NodeKeys(()) => PeerAction::ReadStatus,
             Self::Reseal { .. } => PeerAction::FetchDomainKeys,
             Self::FlushUsage
             | Self::Erase(_)
+            | Self::UseStore(_)
             | Self::Roots(_)
             | Self::Operate { .. }
             | Self::FindRecord { .. }
@@ -187,6 +196,11 @@ pub(crate) enum AppResponse {
         std::collections::BTreeMap<NodeId, keyward_state::NodeKey>,
     ),
     Erased(#[serde(with = "keyward_state::codec::Requires::<12>")] ()),
+    ReachesStore(#[serde(with = "keyward_state::codec::Requires::<18>")] bool),
+    StoreUsed(
+        #[serde(with = "keyward_state::codec::Requires::<18>")]
+        Result<stores::StoreResponse, stores::Refusal>,
+    ),
 }
 
 /// What has failed on a node, apart from consensus.

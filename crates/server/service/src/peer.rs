@@ -44,6 +44,12 @@ impl<E: Env> Kms<E> {
             AppRequest::Erase(history) => {
                 self.cluster.erase_own_data(history).await.map(AppResponse::Erased)
             }
+            AppRequest::ReachesStore(store) => {
+                Ok(AppResponse::ReachesStore(self.key_stores.reaches(&store)))
+            }
+            AppRequest::UseStore(request) => {
+                Ok(AppResponse::StoreUsed(Box::pin(self.key_stores.serve_relayed(*request)).await))
+            }
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {

@@ -6,7 +6,9 @@ use std::time::Duration;
 
 use keyward_env::Env;
 use keyward_hsm::{InnerCiphertext, OuterCiphertext};
-use keyward_key_store::{Fault, RequestMetadata, SecretBytes, StoreError, TokenKey};
+use keyward_key_store::{
+    Fault, RequestMetadata, SecretBytes, StoreCiphertext, StoreError, TokenKey,
+};
 use keyward_model::{Algorithm, KeyId, KeySpec};
 use keyward_state::{KeyStore, KeyStoreCommand};
 
@@ -14,6 +16,7 @@ use super::KeyStores;
 use super::errors::{Failure, concerns_one_call};
 use super::link::{Backend, Link, Status};
 use super::slot::{Slot, calls};
+use crate::messages::stores::{StoreResponse, StoreWork};
 
 /// How long a call waits for this node to connect.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
@@ -40,6 +43,12 @@ pub(crate) struct ProxyCall<'a> {
     pub(crate) metadata: RequestMetadata,
 }
 
+/// How a call gets to its store.
+pub(super) enum Route {
+    Direct(Backend),
+    Through(keyward_raft::Member),
+}
+
 fn wrong(detail: &str) -> StoreError {
     StoreError::new(Fault::InvalidResponse, detail)
 }
@@ -56,17 +65,16 @@ impl<E: Env> KeyStores<E> {
         (key, proxy_call): (KeyId, Option<&ProxyCall<'_>>),
         inner: &InnerCiphertext<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        self.call(call, Some(key), |backend| async move {
-            let (body, aad) = (inner.body().to_vec(), inner.aad().to_vec());
-            let (timeout, encrypted) = match (&backend, proxy_call) {
-                (Backend::Token(token), _) => (TOKEN_TIMEOUT, token.encrypt(key, body, aad)),
-                (Backend::Proxy(proxy), Some(ProxyCall { external_key, metadata })) => {
-                    (self.proxy_timeout(), proxy.encrypt(metadata, external_key, body, aad))
-                }
-                (Backend::Proxy(_), None) => return Err(other_type()),
-            };
-            let outer = self.within(timeout, encrypted).await.map_err(not_of_a_ciphertext)?;
-            inner.wrap(&outer).ok_or_else(|| wrong("the ciphertext is malformed or not encrypted"))
+        let work = StoreWork::Encrypt { body: inner.body().to_vec(), aad: inner.aad().to_vec() };
+        self.call_store(call, (Some(key), true), |route| async move {
+            let done = self
+                .work(route, call, (key, proxy_call), work)
+                .await
+                .map_err(not_of_a_ciphertext)?;
+            let StoreResponse::Encrypted(outer) = done else { return Err(other_type()) };
+            inner
+                .wrap(&outer.into())
+                .ok_or_else(|| wrong("the ciphertext is malformed or not encrypted"))
         })
         .await
     }
@@ -78,20 +86,11 @@ impl<E: Env> KeyStores<E> {
         (key, proxy_call): (KeyId, Option<&ProxyCall<'_>>),
         outer: OuterCiphertext<'_>,
     ) -> Result<Vec<u8>, Failure> {
-        self.call(call, Some(key), |backend| async move {
-            let (sealed, aad) = (outer.for_store(), outer.aad().to_vec());
-            let (timeout, decrypted) = match (&backend, proxy_call) {
-                // A token would not notice that metadata was added.
-                (Backend::Token(_), _) if !sealed.metadata.is_empty() => {
-                    return Err(StoreError::new(Fault::InvalidCiphertext, "it has metadata"));
-                }
-                (Backend::Token(token), _) => (TOKEN_TIMEOUT, token.decrypt(key, sealed, aad)),
-                (Backend::Proxy(proxy), Some(ProxyCall { external_key, metadata })) => {
-                    (self.proxy_timeout(), proxy.decrypt(metadata, external_key, sealed, aad))
-                }
-                (Backend::Proxy(_), None) => return Err(other_type()),
-            };
-            let body = self.within(timeout, decrypted).await?;
+        let work =
+            StoreWork::Decrypt { sealed: outer.for_store().into(), aad: outer.aad().to_vec() };
+        self.call_store(call, (Some(key), true), |route| async move {
+            let done = self.work(route, call, (key, proxy_call), work).await?;
+            let StoreResponse::Bytes(body) = done else { return Err(other_type()) };
             outer
                 .inner_blob(&body)
                 .ok_or_else(|| wrong("the decrypted bytes are not those that were encrypted"))
@@ -107,10 +106,12 @@ impl<E: Env> KeyStores<E> {
         digest: Vec<u8>,
         verify: impl FnOnce(Vec<u8>) -> F + Send,
     ) -> Result<Vec<u8>, Failure> {
-        self.call(call, Some(key), |backend| async move {
-            let Backend::Token(token) = backend else { return Err(other_type()) };
-            let signed = self.within(SIGN_TIMEOUT, token.sign(key, algorithm, digest)).await;
-            let signature = signed.map_err(not_of_a_ciphertext)?;
+        self.call_store(call, (Some(key), true), |route| async move {
+            let done =
+                self.work(route, call, (key, None), StoreWork::Sign { algorithm, digest }).await;
+            let StoreResponse::Bytes(signature) = done.map_err(not_of_a_ciphertext)? else {
+                return Err(other_type());
+            };
             match verify(signature.clone()).await {
                 true => Ok(signature),
                 false => Err(wrong(&format!("the signature does not fit the public key of {key}"))),
@@ -119,13 +120,58 @@ impl<E: Env> KeyStores<E> {
         .await
     }
 
+    /// Has the store use a key.
+    pub(super) async fn work(
+        &self,
+        route: Route,
+        call: StoreCall<'_>,
+        (key, proxy_call): (KeyId, Option<&ProxyCall<'_>>),
+        work: StoreWork,
+    ) -> Result<StoreResponse, StoreError> {
+        let backend = match route {
+            Route::Direct(backend) => backend,
+            Route::Through(node) => {
+                return Box::pin(self.relay((&node, call), (key, proxy_call), work)).await;
+            }
+        };
+        let encrypted = |outer: StoreCiphertext| StoreResponse::Encrypted(outer.into());
+        match (&backend, proxy_call, work) {
+            (Backend::Token(token), _, StoreWork::Encrypt { body, aad }) => {
+                self.within(TOKEN_TIMEOUT, token.encrypt(key, body, aad)).await.map(encrypted)
+            }
+            // A token would not notice that metadata was added.
+            (Backend::Token(_), _, StoreWork::Decrypt { sealed, .. })
+                if !sealed.metadata.is_empty() =>
+            {
+                Err(StoreError::new(Fault::InvalidCiphertext, "it has metadata"))
+            }
+            (Backend::Token(token), _, StoreWork::Decrypt { sealed, aad }) => self
+                .within(TOKEN_TIMEOUT, token.decrypt(key, sealed.into(), aad))
+                .await
+                .map(StoreResponse::Bytes),
+            (Backend::Token(token), _, StoreWork::Sign { algorithm, digest }) => self
+                .within(SIGN_TIMEOUT, token.sign(key, algorithm, digest))
+                .await
+                .map(StoreResponse::Bytes),
+            (Backend::Proxy(proxy), Some(it), StoreWork::Encrypt { body, aad }) => {
+                let done = proxy.encrypt(&it.metadata, it.external_key, body, aad);
+                self.within(self.proxy_timeout(), done).await.map(encrypted)
+            }
+            (Backend::Proxy(proxy), Some(it), StoreWork::Decrypt { sealed, aad }) => {
+                let done = proxy.decrypt(&it.metadata, it.external_key, sealed.into(), aad);
+                self.within(self.proxy_timeout(), done).await.map(StoreResponse::Bytes)
+            }
+            (Backend::Proxy(_), ..) => Err(other_type()),
+        }
+    }
+
     /// Returns random bytes from a token.
     pub(crate) async fn random(
         self: &Arc<Self>,
         call: StoreCall<'_>,
         bytes: usize,
     ) -> Result<SecretBytes, Failure> {
-        self.call(call, None, |backend| async move {
+        self.call(call, |backend| async move {
             let Backend::Token(token) = backend else { return Err(other_type()) };
             let random = self.within(TOKEN_TIMEOUT, token.random(bytes)).await;
             let random = random.map_err(not_of_a_ciphertext)?;
@@ -140,7 +186,7 @@ impl<E: Env> KeyStores<E> {
         call: StoreCall<'_>,
         ProxyCall { external_key, metadata }: &ProxyCall<'_>,
     ) -> Result<(), Failure> {
-        self.call(call, None, |backend| async move {
+        self.call(call, |backend| async move {
             let Backend::Proxy(proxy) = backend else { return Err(other_type()) };
             let described = proxy.describe(metadata, external_key);
             let key = self.within(self.proxy_timeout(), described).await?;
@@ -169,7 +215,7 @@ impl<E: Env> KeyStores<E> {
         key: &TokenKey,
         spec: KeySpec,
     ) -> Result<Option<Vec<u8>>, Failure> {
-        self.call(call, None, |backend| async move {
+        self.call(call, |backend| async move {
             let Backend::Token(token) = backend else { return Err(other_type()) };
             // This error says more than that of the call's own deadline.
             let timeout = GENERATE_TIMEOUT.min(self.host.remaining(call.deadline) * 9 / 10);
@@ -200,18 +246,38 @@ impl<E: Env> KeyStores<E> {
         self.slot(&call.store.id).or_else(later).ok_or(Failure::Disconnected)
     }
 
-    /// Runs `work` on the store, and notes how it has ended.
+    /// Runs `work` on this node's connection to the store.
     async fn call<T: Send, F: Future<Output = Result<T, StoreError>> + Send>(
         self: &Arc<Self>,
         call: StoreCall<'_>,
-        key: Option<KeyId>,
         work: impl FnOnce(Backend) -> F + Send,
+    ) -> Result<T, Failure> {
+        self.call_store(call, (None, false), |route| async move {
+            let Route::Direct(backend) = route else { return Err(other_type()) };
+            work(backend).await
+        })
+        .await
+    }
+
+    /// Runs `work` on the store, and notes how it has ended.
+    pub(super) async fn call_store<T: Send, F: Future<Output = Result<T, StoreError>> + Send>(
+        self: &Arc<Self>,
+        call: StoreCall<'_>,
+        (key, may_relay): (Option<KeyId>, bool),
+        work: impl FnOnce(Route) -> F + Send,
     ) -> Result<T, Failure> {
         let slot = self.slot_for(call)?;
         let result = async {
             let _place = slot.places.enter().ok_or(Failure::Full)?;
+            let down = slot.link().filter(|it| may_relay && matches!(it.status(), Status::Down(_)));
+            let through = down.and_then(|link| link.relay.lock().through.clone());
+            if let Some(node) = through {
+                return work(Route::Through(node))
+                    .await
+                    .map_err(|error| Failure::Call(error.fault));
+            }
             let (link, backend) = self.backend(&slot, call).await?;
-            let result = work(backend).await;
+            let result = work(Route::Direct(backend)).await;
             self.note(&slot, &link, key, result.as_ref().err());
             result.map_err(|error| Failure::Call(error.fault))
         };

@@ -7,8 +7,10 @@ use std::sync::atomic::AtomicU64;
 use futures_util::future::{Either, select};
 use keyward_key_store::{Proxy, StoreError, Token};
 use keyward_state::KeyStore;
-use parking_lot::RwLock;
+use parking_lot::{Mutex, RwLock};
 use tokio::sync::Notify;
+
+use super::relay::Relay;
 
 #[derive(Clone)]
 pub(super) enum Backend {
@@ -33,6 +35,8 @@ pub(super) struct Link {
     status: RwLock<Status>,
     /// The client of the latest attempt to connect to a proxy, whatever its health check has said.
     pub(super) proxy: RwLock<Option<Arc<dyn Proxy>>>,
+    /// Counts only while the link is down.
+    pub(super) relay: Mutex<Relay>,
     pub(super) changed: Notify,
     /// Asks for a health check now.
     pub(super) suspected: Notify,
@@ -46,6 +50,7 @@ impl Link {
             store: Arc::clone(store),
             status: RwLock::new(Status::Connecting),
             proxy: RwLock::default(),
+            relay: Mutex::default(),
             changed: Notify::new(),
             suspected: Notify::new(),
             successes: AtomicU64::new(0),
