@@ -520,7 +520,9 @@ def roots(k: Shell) -> None:
     share = k(f"root take-share 1 {root}", **signed_by("kim"))["Share"]
     k(f"root submit-share 1 {root}", stdin=share)
     k(f"root give-share 1 {root}", stdin=share)
+    k("root admit file shamir")
     k("root list")
+    k("root admit --all")
     k("root status")
     hsm = SoftHsm(k.directory / "probed")
     hsm.create("probed", "pin-271828")

@@ -86,6 +86,7 @@ pub enum Subject {
     Primaries,
     Admission,
     Conflicts,
+    RootKinds,
     /// No rule can guard the RPC. No declaration can say this.
     Unguarded,
 }

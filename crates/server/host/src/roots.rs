@@ -9,8 +9,8 @@ use keyward_input::{Input, Kind};
 use keyward_node::RootSpec;
 use keyward_proto::v1;
 use keyward_terminal::output::{
-    Format, check_secret_output, format_fields, outln, print_done, print_fields, print_list,
-    print_secret,
+    Format, check_secret_output, format_fields, objects, outln, print_done, print_fields,
+    print_json, print_list, print_secret,
 };
 use keyward_terminal::prompt;
 use keyward_terminal::{ConnectArgs, Failure};
@@ -47,6 +47,20 @@ Each keeper of a share is an operator, and is the only one who can take that sha
         node: u64,
         #[command(subcommand)]
         spec: RootSpec,
+    },
+    /// Say which kinds of root a new node or a new root may have
+    ///
+    /// Members keep their roots, and `keyward diagnose` reports those of other kinds. A restore can use any root.
+    #[command(
+        after_help = "Examples:\n  keyward root admit pkcs11 tpm\n  keyward root admit --all"
+    )]
+    Admit {
+        /// file, passphrase, pkcs11, tpm, aws-kms or shamir. They replace the kinds that were admitted
+        #[arg(value_name = "KIND", required_unless_present = "all")]
+        kinds: Vec<String>,
+        /// Admit every kind again
+        #[arg(long, conflicts_with = "kinds")]
+        all: bool,
     },
     /// Remove a root from a node. The last root of a node cannot be removed
     #[command(
@@ -103,7 +117,8 @@ async fn roots(client: &Client) -> Result<v1::ListRootsResponse, Failure> {
 }
 
 fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
-    let columns = ["Node", "Root", "Health", "Registered", "Copies", "Place", "Reason", "Shares"];
+    let columns =
+        ["Node", "Root", "Health", "Registered", "Copies", "Place", "Reason", "Shares", "Admitted"];
     let share = |share: &v1::RootShare| match format {
         Format::Table => json!(format!("{} ({})", share.keeper, share.state)),
         Format::Json => json!({ "Keeper": share.keeper, "State": share.state }),
@@ -121,10 +136,21 @@ fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
                 json!(root.location),
                 json!(root.reason),
                 Value::Array(root.shares.iter().map(share).collect()),
+                json!(!root.not_admitted),
             ]
         })
         .collect();
-    print_list(format, "Roots", &columns, &rows);
+    match (format, listed.admitted_kinds.join(", ")) {
+        (Format::Json, _) => print_json(
+            json!({"Roots": objects(&columns, &rows), "AdmittedKinds": listed.admitted_kinds}),
+        ),
+        (Format::Table, kinds) => {
+            print_list(format, "Roots", &columns, &rows);
+            if !kinds.is_empty() {
+                outln!("\nThe Region admits only these kinds: {kinds}");
+            }
+        }
+    }
     if format == Format::Table && !listed.missing_nodes.is_empty() {
         let nodes: Vec<String> = listed.missing_nodes.iter().map(ToString::to_string).collect();
         outln!("\nno response from node {}", nodes.join(", "));
@@ -203,6 +229,11 @@ pub async fn root(
                      which shares were taken."
                 );
             }
+        }
+        RootCommand::Admit { kinds, all: _ } => {
+            let client = connect.operator()?;
+            client.call(v1::SetRootKindsRequest { kinds }).await?;
+            print_roots(format, &roots(&client).await?);
         }
         RootCommand::Remove { node, root } => {
             remove(&connect.operator()?, node, root).await?;

@@ -24,6 +24,15 @@ impl RootId {
         Self(format!("{kind}:{}", hex::encode(digest)).into())
     }
 
+    /// Returns the kind of the root, as `provider` names it in a configuration.
+    #[must_use]
+    pub fn provider(&self) -> &str {
+        match self.0.split_once(':').map_or("", |(name, _)| name) {
+            "awskms" => "aws-kms",
+            name => name,
+        }
+    }
+
     /// Returns the id as text.
     #[must_use]
     pub fn as_str(&self) -> &str {

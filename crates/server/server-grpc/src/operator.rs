@@ -344,6 +344,8 @@ impl OperatorService for OperatorServiceHandler {
         request: Request<v1::ListRootsRequest>,
     ) -> RpcResult<v1::ListRootsResponse> {
         self.serve(&request, Vec::new(), |call| async move {
+            let state = self.kms.node().state();
+            let outside = Vec::from_iter(state.roots_not_admitted().map(|root| &root.id));
             let (nodes, shares) = tokio::join!(
                 self.kms.cluster.all_roots(call.clone()),
                 self.kms.cluster.all_shares(call)
@@ -351,6 +353,7 @@ impl OperatorService for OperatorServiceHandler {
             let missing = nodes.iter().filter(|(_, roots)| roots.is_none()).map(|(n, _)| *n);
             Ok(v1::ListRootsResponse {
                 missing_nodes: missing.collect(),
+                admitted_kinds: state.root_kinds.names().map(str::to_owned).collect(),
                 cycle_warning: self.kms.cluster.root_cycle().unwrap_or_default(),
                 roots: nodes
                     .iter()
@@ -362,6 +365,7 @@ impl OperatorService for OperatorServiceHandler {
                         health: root.health.clone(),
                         reason: root.reason.clone(),
                         registered: root.registered,
+                        not_admitted: outside.contains(&&root.id),
                         copies: root.copies,
                         domain_keys: root.domain_keys,
                         shares: shares
@@ -389,6 +393,18 @@ impl OperatorService for OperatorServiceHandler {
         self.serve(&request, parameters, |call| async move {
             let id = self.kms.cluster.add_root(call, r.node_id, r.spec.clone(), &r.keepers).await?;
             Ok(v1::AddRootResponse { root_id: id.to_string() })
+        })
+        .await
+    }
+
+    async fn set_root_kinds(
+        &self,
+        request: Request<v1::SetRootKindsRequest>,
+    ) -> RpcResult<v1::SetRootKindsResponse> {
+        let kinds = &request.get_ref().kinds;
+        self.serve(&request, vec![("kinds", kinds.join(","))], |call| async move {
+            self.kms.cluster.set_root_kinds(call, kinds).await?;
+            Ok(v1::SetRootKindsResponse {})
         })
         .await
     }

@@ -789,6 +789,8 @@ pub enum Command {
         #[serde(with = "crate::codec::Requires::<15>")]
         reason: String,
     },
+    /// Replaces the admitted kinds of root.
+    SetRootKinds(crate::cluster::root_kinds::RootKinds),
 }
 
 impl Command {

@@ -135,6 +135,7 @@ fn formats() -> Formats {
     f.since(18);
     written(f, "meta/lineage", |tx, row| tx.put_lineage(row));
     written(f, "meta/backup_stores", |tx, row| tx.put_store_records(row));
+    written(f, "meta/root_kinds", |tx, row| tx.put_root_kinds(row));
     formats
 }
 

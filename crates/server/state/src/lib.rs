@@ -94,6 +94,7 @@ pub use cluster::history::{HistoryCause, HistoryStart};
 pub use cluster::initialization::Initialization;
 pub use cluster::node_keys::NodeKey;
 pub use cluster::recovery_key::RecoveryKey;
+pub use cluster::root_kinds::RootKinds;
 pub use cluster::rows::{
     DiskCounter, DomainKey, Invitation, InvitationId, NodeCertificate, Purpose, RegionFacts, Root,
     Timers,

@@ -496,6 +496,10 @@ impl RootStore for Roots {
         entries.into_iter().map(stored).collect()
     }
 
+    fn provider_in(&self, spec: &str) -> Option<String> {
+        Some(toml::from_str::<RootSpec>(spec).ok()?.provider().to_owned())
+    }
+
     fn add(
         &self,
         spec: String,

@@ -96,6 +96,18 @@ impl RootSpec {
         }
     }
 
+    /// Returns the name of the provider.
+    pub(crate) const fn provider(&self) -> &'static str {
+        match self {
+            Self::File(_) => "file",
+            Self::Passphrase(_) => "passphrase",
+            Self::Pkcs11(_) => "pkcs11",
+            Self::Shamir(_) => "shamir",
+            Self::Tpm(_) => "tpm",
+            Self::AwsKms(_) => "aws-kms",
+        }
+    }
+
     fn options_mut(&mut self) -> &mut dyn RootOptions {
         match self {
             Self::File(options) => options,

@@ -127,6 +127,9 @@ impl<E: Env> Cluster<E> {
                 known.node
             )));
         }
+        if let Some(root) = root.and_then(|id| id.parse::<keyward_hsm::RootId>().ok()) {
+            state.root_kinds.check(root.provider())?;
+        }
         let offset_from = |now: i64| clock_ms.map_or(0, |clock| clock.saturating_sub(now));
         let offset_ms = match self.host.node.median_clock() {
             Some(median) => offset_from(median.0),

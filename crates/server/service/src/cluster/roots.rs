@@ -13,7 +13,7 @@ use keyward_env::Env;
 use keyward_hsm::{HsmError, ROOTS_MAX, RootHealth, RootId, RootProvider, SecretVec};
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
-use keyward_state::{Command, RegionVersion, State};
+use keyward_state::{Command, RegionVersion, RootKinds, State};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
@@ -58,6 +58,11 @@ pub trait RootStore: Send + Sync + 'static {
         keepers: Vec<PrincipalArn>,
         version: RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>>;
+
+    /// Returns the provider that `spec` names, without opening or creating anything.
+    fn provider_in(&self, _spec: &str) -> Option<String> {
+        None
+    }
 
     /// Returns the Regions without which a root does not open, as in [`crate::NEEDS_HEADER`].
     fn needs(&self, _root: &RootId) -> Vec<String> {
@@ -140,6 +145,17 @@ impl<E: Env> Cluster<E> {
             RootResponse::Added(id) => Ok(id),
             other => Err(internal_error("unexpected response type", &format!("{other:?}"))),
         }
+    }
+
+    /// Replaces the admitted kinds of root.
+    pub async fn set_root_kinds(
+        &self,
+        call: OperatorCall,
+        kinds: &[String],
+    ) -> Result<(), KmsError> {
+        call.state.version().require(RegionVersion::NODE_FACTS, "admitting kinds of root")?;
+        let command = Command::SetRootKinds(RootKinds::new(kinds)?);
+        self.host.change(call.deadline, command).await.map(drop)
     }
 
     /// Returns the caller's own share of a split root: its number, its text, and the number of
@@ -259,6 +275,9 @@ impl<E: Env> Cluster<E> {
         // The state may still have a root that the record has lost, and would reject the new one.
         if self.host.node.state().roots_of(me).count() >= ROOTS_MAX {
             return Err(invalid_state(HsmError::TooManyRoots { roots_max: ROOTS_MAX }.to_string()));
+        }
+        if let Some(provider) = self.roots.provider_in(&spec) {
+            self.host.node.state().root_kinds.check(&provider)?;
         }
         let root = self.roots.add(spec, keepers, version).await.map_err(invalid_state)?;
         let id = root.identity().clone();
@@ -406,7 +425,8 @@ impl<E: Env> Cluster<E> {
         }
         let stored = self.roots.list();
         let open: Vec<RootId> = self.host.hsm.roots().into_iter().map(|status| status.id).collect();
-        for id in &open {
+        // A root that was refused must not hold back the domain keys of the others.
+        for id in open.iter().filter(|id| state.root_kinds.check(id.provider()).is_ok()) {
             if stored.iter().any(|stored| stored.id == *id) && !state.roots.contains_key(id) {
                 let command = Command::RegisterRoot { root: id.clone(), node: me };
                 self.host.change(self.host.step_deadline(), command).await?;

@@ -176,6 +176,10 @@ impl Tx<'_> {
                 self.set_principal_disabled(arn, *disabled)
             }
             Command::RevokeCertificate { arn, serial } => self.revoke_certificate(arn, serial),
+            Command::SetRootKinds(kinds) => {
+                self.put_root_kinds(kinds.clone());
+                DONE
+            }
             Command::RegisterRoot { root, node } => self.register_root(root, *node),
             Command::RemoveRoot { root } => self.remove_registered_root(root),
             Command::RemoveNodeRoots { node } => self.remove_node_roots(*node),

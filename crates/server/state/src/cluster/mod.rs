@@ -8,6 +8,7 @@ mod members;
 pub(crate) mod node_keys;
 mod queries;
 pub(crate) mod recovery_key;
+pub(crate) mod root_kinds;
 mod roots;
 pub(crate) mod rows;
 mod version;
@@ -23,6 +24,7 @@ use self::clock::Clock;
 use self::fault_rules::FaultRules;
 use self::history::HistoryStart;
 use self::recovery_key::RecoveryKey;
+use self::root_kinds::RootKinds;
 use self::rows::{
     DiskCounter, DomainKey, Invitation, InvitationId, NodeCertificate, RegionFacts, Root,
 };
@@ -51,6 +53,8 @@ pub(crate) const META_COUNTERS: &[u8] = b"counters";
 const META_NODE_CERTIFICATES: &[u8] = b"node_certificates";
 /// The fault rules.
 const META_FAULT_RULES: &[u8] = b"fault_rules";
+/// Key of the row with the admitted kinds of root.
+const META_ROOT_KINDS: &[u8] = b"root_kinds";
 /// Key of the row with the recovery key.
 pub(crate) const META_RECOVERY_KEY: &[u8] = b"recovery_key";
 
@@ -85,6 +89,8 @@ pub struct Cluster {
     pub domain_keys: Arc<BTreeMap<DomainKeyId, Arc<DomainKey>>>,
     /// Invitations, until some time after they expire.
     pub invitations: Arc<BTreeMap<InvitationId, Invitation>>,
+    /// The kinds of root that a new node or a new root may have.
+    pub root_kinds: Arc<RootKinds>,
     /// Registered roots.
     pub roots: Arc<BTreeMap<RootId, Root>>,
 }
@@ -125,6 +131,7 @@ pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
     state.cluster.rows.node_certificates =
         load_meta(store, META_NODE_CERTIFICATES)?.unwrap_or_default();
     state.cluster.rows.recovery_key = load_meta(store, META_RECOVERY_KEY)?;
+    state.cluster.rows.root_kinds = load_meta(store, META_ROOT_KINDS)?.unwrap_or_default();
     state.cluster.rows.fault_rules = load_meta(store, META_FAULT_RULES)?.unwrap_or_default();
     load_table(store, Table::DomainKeys, |key: Arc<DomainKey>| {
         Arc::make_mut(&mut state.cluster.rows.domain_keys).insert(key.sealed.id, key);

@@ -26,6 +26,7 @@ impl Tx<'_> {
                 format!("root {root} belongs to node {}: a root is never shared", known.node),
             ));
         }
+        self.state.root_kinds.check(root.provider())?;
         if self.state.roots_of(node).count() >= ROOTS_PER_NODE_MAX {
             return Err(KmsError::new(
                 ErrorCode::LimitExceededException,

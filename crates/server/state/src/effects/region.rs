@@ -123,6 +123,12 @@ pub(super) fn roots<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> 
     vec![Effect::new(format!("roots of {node}"), list(&roots), after)]
 }
 
+pub(super) fn root_kinds<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
+    let or_all = |kinds: Option<String>| kinds.or(Some("all".to_owned()));
+    let (before, after) = (list(state.root_kinds.names()), list(asked.items("kinds")));
+    vec![Effect::new("admitted kinds of root", or_all(before), or_all(after))]
+}
+
 pub(super) fn domain_key(state: &State) -> Vec<Effect<'_>> {
     let before = state.region.as_ref().map(|facts| facts.active_domain_key.to_string());
     vec![Effect::new("active domain key", before, Some("a new one"))]

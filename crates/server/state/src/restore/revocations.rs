@@ -62,7 +62,7 @@ pub struct EndedAccess {
     pub lost_principals: BTreeSet<PrincipalArn>,
     /// Not taken over: access keys that were created later.
     pub lost_access_keys: BTreeSet<String>,
-    /// Not taken over: whether the two-person rule, or what links grant, changed later.
+    /// Not taken over: whether the two-person rule, the admitted kinds of root, or what links grant changed later.
     pub changed_guards: bool,
     /// Whether a replacement of the backup's secrets began later. It begins again, if the backup's
     /// Region version allows that.
@@ -173,8 +173,9 @@ impl Tx<'_> {
         let links = |state: &State| -> Vec<_> {
             state.peer_regions().map(|peer| (peer.region_id, peer.trust.clone())).collect()
         };
-        ended.changed_guards |=
-            backup.approval_rule() != later.approval_rule() || links(&backup) != links(later);
+        ended.changed_guards |= backup.approval_rule() != later.approval_rule()
+            || backup.root_kinds != later.root_kinds
+            || links(&backup) != links(later);
         // A recovery key that was replaced may be in the wrong hands.
         if let Some(known) =
             backup.recovery_key.as_ref().filter(|known| later.has_seen(&backup, known.set))

@@ -14,7 +14,7 @@ use crate::snapshot::inspect::format_time;
 /// Returns the warnings. The losses of keys come last, where a terminal shows them.
 pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) -> Vec<String> {
     let mut warnings = if args.rehearsal { Vec::new() } else { follow_ups(args, plan) };
-    warnings.extend(other_root(plan).filter(|_| !args.rehearsal));
+    warnings.extend(unadmitted_root(plan).or(other_root(plan)).filter(|_| !args.rehearsal));
     for (trail, why) in &plan.audit.damaged {
         let trail = trail.display();
         warnings.push(format!("The lists may lack changes that are recorded in {trail}: {why}."));
@@ -197,8 +197,9 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         ),
         (
             ended.changed_guards,
-            "The two-person rule or the links with other Regions were changed after the backup, and \
-             are as in the backup again. Check `keyward approval list` and `keyward region status`.",
+            "The two-person rule, the admitted kinds of root or the links with other Regions were changed after \
+             the backup, and are as in the backup again. Check `keyward approval list`, `keyward root list` and \
+             `keyward region status`.",
         ),
         (
             !ended.key_stores.is_empty(),
@@ -244,4 +245,15 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         ),
     ];
     all.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()).collect()
+}
+
+fn unadmitted_root(plan: &Plan) -> Option<String> {
+    let (kinds, provider) =
+        (&plan.changes.newest(&plan.backup.state).root_kinds, plan.config.root.provider());
+    kinds.check(provider).err()?;
+    Some(format!(
+        "THE ROOT CHANGES: the restored node has a root of the kind {provider}, but the Region admits only {}. To \
+         use such a root, name it in [root] before the restore, or run `keyward root rotate` afterwards.",
+        Vec::from_iter(kinds.names()).join(", ")
+    ))
 }

@@ -1,0 +1,89 @@
+//! The kinds of root that the Region admits. Any one root opens every key, so the weakest decides what a
+//! thief needs.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use keyward_model::KmsError;
+use serde::{Deserialize, Serialize};
+
+use super::META_ROOT_KINDS;
+use super::rows::Root;
+use crate::codec;
+use crate::state::State;
+use crate::store::Table;
+use crate::tx::Tx;
+
+/// The kinds of root, each with its strength: a disk has the whole of a file root, and can have the passphrase
+/// too. The others need a device, a service or people.
+const KINDS: [(&str, u8); 6] =
+    [("file", 0), ("passphrase", 1), ("pkcs11", 2), ("tpm", 2), ("aws-kms", 2), ("shamir", 2)];
+
+/// The admitted kinds. Without any, all are.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct RootKinds {
+    #[serde(with = "codec::Requires::<18>")]
+    names: BTreeSet<String>,
+}
+
+impl RootKinds {
+    /// Returns the kinds with these names.
+    ///
+    /// # Errors
+    /// A name is that of no provider.
+    pub fn new(names: &[String]) -> Result<Self, KmsError> {
+        let known = KINDS.map(|(name, _)| name);
+        match names.iter().find(|name| !known.contains(&name.as_str())) {
+            None => Ok(Self { names: names.iter().cloned().collect() }),
+            Some(name) => Err(KmsError::validation(format!(
+                "'{:.40}' is no kind of root: use {}",
+                name.escape_debug().to_string(),
+                known.join(", ")
+            ))),
+        }
+    }
+
+    /// Returns their names.
+    pub fn names(&self) -> impl Iterator<Item = &str> {
+        self.names.iter().map(String::as_str)
+    }
+
+    /// Checks the provider of a new root.
+    ///
+    /// # Errors
+    /// Its kind is not admitted.
+    pub fn check(&self, provider: &str) -> Result<(), KmsError> {
+        if self.names.is_empty() || self.names.contains(provider) {
+            return Ok(());
+        }
+        Err(KmsError::validation(format!(
+            "the Region admits no root of the kind {provider:.40}, only {}: name such a provider in the node's \
+             [root], or have an operator run `keyward root admit`",
+            Vec::from_iter(self.names()).join(", ")
+        )))
+    }
+}
+
+fn strength(root: &Root) -> u8 {
+    KINDS.iter().find(|(name, _)| *name == root.id.provider()).map_or(0, |kind| kind.1)
+}
+
+impl State {
+    /// Returns the roots of members that the Region would not admit now. If it admits all kinds, returns
+    /// those that are weaker than all roots of another node.
+    pub fn roots_not_admitted(&self) -> impl Iterator<Item = &Root> {
+        let of_node = |root: &Root| self.roots_of(root.node).map(strength).min();
+        let needed = self.roots.values().filter_map(of_node).max().unwrap_or(0);
+        self.roots.values().filter(move |root| match self.root_kinds.names.is_empty() {
+            true => strength(root) < needed,
+            false => !self.root_kinds.names.contains(root.id.provider()),
+        })
+    }
+}
+
+impl Tx<'_> {
+    pub(crate) fn put_root_kinds(&mut self, kinds: RootKinds) {
+        self.batch.put(Table::Meta, META_ROOT_KINDS, codec::encode(&kinds));
+        self.state.cluster.rows.root_kinds = Arc::new(kinds);
+    }
+}
