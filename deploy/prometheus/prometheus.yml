@@ -8,16 +8,10 @@ rule_files:
 
 scrape_configs:
   - job_name: keyward
-    static_configs:
-      # The `observe.listen` of each node, never a balancer. The rules and the dashboard tell Regions apart by
-      # `kms_region`. Do not use `region`: the metrics of a link name the other Region with it.
-      - labels: { kms_region: eu-west-1 }
-        targets:
-          - kms-1.eu.example.com:7200
-          - kms-2.eu.example.com:7200
-          - kms-3.eu.example.com:7200
-      - labels: { kms_region: us-east-1 }
-        targets:
-          - kms-1.us.example.com:7200
-          - kms-2.us.example.com:7200
-          - kms-3.us.example.com:7200
+    # One URL for each Region, behind which any node lists the members, each with the label `kms_region`. The rules and
+    # the dashboard tell Regions apart by that label. Give it to static targets too, and never scrape through a balancer.
+    http_sd_configs:
+      - url: http://kms.eu.example.com:7200/targets
+        refresh_interval: 30s
+      - url: http://kms.us.example.com:7200/targets
+        refresh_interval: 30s

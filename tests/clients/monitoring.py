@@ -100,9 +100,10 @@ class Prometheus:
         config = yaml.safe_load((PROMETHEUS / "prometheus.yml").read_text())
         config["global"] = {"scrape_interval": "1s", "evaluation_interval": "1s"}
         [job] = config["scrape_configs"]
-        [label] = job["static_configs"][0]["labels"]
+        # The nodes of one machine have different ports.
+        del job["http_sd_configs"]
         job["static_configs"] = [
-            {"labels": {label: name}, "targets": [node.address for node in nodes[name]]} for name in nodes
+            {"labels": {"kms_region": name}, "targets": [node.address for node in nodes[name]]} for name in nodes
         ]
         rules = yaml.safe_load((PROMETHEUS / "alerts.yml").read_text())
         for group in rules["groups"]:

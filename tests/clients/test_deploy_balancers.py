@@ -72,7 +72,10 @@ class Balancer:
         text = (ROOT / "deploy" / self.FILE.format(mode)).read_text()
         text = text.replace("10.0.0.10:443", f"127.0.0.1:{self.port}")
         text = text.replace("10.0.0.10:7100", f"127.0.0.1:{self.grpc_port}")
+        self.targets_port = next(region.ports)
+        text = text.replace("10.0.0.10:7200", f"127.0.0.1:{self.targets_port}")
         for node in region.nodes:
+            text = text.replace(f"10.0.0.1{node.number}:7200", f"127.0.0.1:{node.observe_port}")
             text = text.replace(f"10.0.0.1{node.number}:7443", f"127.0.0.1:{node.aws_port}")
             text = text.replace(f"10.0.0.1{node.number}:7100", node.address)
         text = re.sub(r"/etc/\w+/kms.pem", str(region.directory / "kms.pem"), text)

@@ -54,6 +54,7 @@ mod snapshot;
 mod stop;
 mod stopped;
 mod store_connector;
+mod targets;
 mod usage_metrics;
 mod watch;
 

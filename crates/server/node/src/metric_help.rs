@@ -116,10 +116,15 @@ const HELP: &[(&str, &str)] = &[
         "keyward_region_last_contact_seconds",
         "Seconds without a response of a Region, on the leader",
     ),
+    ("keyward_region_time_seconds", "Region time on this node, in seconds since the Unix epoch"),
     ("keyward_region_unreplicated", "Changes here that a Region has not applied yet"),
     (
         "keyward_region_unreplicated_seconds",
         "Age in seconds of the oldest change that a Region has not applied yet",
+    ),
+    (
+        "keyward_roots_not_admitted",
+        "Roots of a kind that the Region does not admit, or weaker than those of other nodes",
     ),
     ("keyward_serving", "1 while this node has a lease, an audit trail and usable keys"),
     ("keyward_service_requests_rejected_total", "Invalid or throttled requests to services"),

@@ -1,7 +1,6 @@
 //! The log, and the pages of metrics.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -18,7 +17,6 @@ use keyward_listener::{Listener, http};
 use keyward_model::ErrorCode;
 use keyward_service::Kms;
 use keyward_terminal::Failure;
-use keyward_usage::Grouping;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use tower::ServiceExt;
@@ -31,7 +29,7 @@ use crate::metric_help::describe_metrics;
 use crate::old_metrics;
 use crate::usage_metrics::UsageMetrics;
 
-/// The interval between updates of the metrics of the process and its disks.
+/// The interval between updates of the metrics of the process.
 const PROCESS_INTERVAL: Duration = Duration::from_secs(5);
 /// The interval at which the recorder aggregates its samples. Until then, it keeps every sample.
 const UPKEEP_INTERVAL: Duration = Duration::from_secs(1);
@@ -169,18 +167,16 @@ fn initialize_counters() {
     metrics::counter!("keyward_pending_deletion_uses_total").increment(0);
 }
 
-/// Keeps the metrics of the process and its disks current. The `process_` metrics have the names
+/// Keeps the metrics of the process current. The `process_` metrics have the names
 /// that Prometheus's own client libraries use.
 pub async fn update_process_metrics(kms: Arc<Kms<RealEnv>>, config: Config) {
-    let disks = [("data", config.node.data.clone()), ("audit", config.audit_directory())];
     let stamp = config.node.data.join(keyward_server_grpc::LAST_BACKUP_FILE);
     while !kms.node().is_stopped() {
-        let (disks, stamp) = (disks.clone(), stamp.clone());
+        let stamp = stamp.clone();
         RealEnv
             .blocking(move || {
                 // If a value cannot be read, its metric keeps the last one.
                 let _ = update_process_stats();
-                let _ = update_disk_gauges(&disks);
                 let saved = std::fs::metadata(stamp).and_then(|metadata| metadata.modified()).ok();
                 let since = saved.and_then(|at| at.duration_since(std::time::UNIX_EPOCH).ok());
                 if let Some(since) = since {
@@ -215,27 +211,18 @@ fn update_process_stats() -> std::io::Result<()> {
     Ok(())
 }
 
-#[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
-fn update_disk_gauges(disks: &[(&'static str, PathBuf)]) -> std::io::Result<()> {
-    for (name, directory) in disks {
-        let space = rustix::fs::statvfs(directory)?;
-        let bytes = |blocks: u64| (blocks * space.f_frsize) as f64;
-        metrics::gauge!("keyward_disk_size_bytes", "directory" => *name).set(bytes(space.f_blocks));
-        metrics::gauge!("keyward_disk_free_bytes", "directory" => *name).set(bytes(space.f_bavail));
-    }
-    Ok(())
-}
-
 /// Serves health checks and metrics until the process ends.
 pub async fn serve(
     listener: Listener,
     kms: Arc<Kms<RealEnv>>,
     metrics: Option<Metrics>,
-    usage_by: Vec<Grouping>,
+    section: ObserveSection,
     proxies: Proxies,
 ) {
-    let usage = UsageMetrics::new(Arc::clone(&kms), usage_by);
+    let usage = UsageMetrics::new(Arc::clone(&kms), section.usage_by);
+    let port = section.listen.map_or(0, |address| address.port());
     let router: Router = Router::new()
+        .route("/targets", get(crate::targets::serve).with_state((Arc::clone(&kms), port)))
         .merge(crate::health::routes(kms))
         .route("/metrics", get(metrics_page))
         .route("/metrics/usage", get(UsageMetrics::serve).with_state(usage))

@@ -384,7 +384,7 @@ async fn run_node(
             listener,
             Arc::clone(&kms),
             metrics,
-            config.observe.usage_by.clone(),
+            config.observe.clone(),
             config.proxy.clone(),
         ));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));

@@ -2,7 +2,7 @@
 
 use keyward_api::date;
 use keyward_proto::v1;
-use keyward_service::ClusterStatus;
+use keyward_service::{ClusterStatus, DiskSpace};
 
 /// Returns the response of ClusterStatus.
 #[must_use]
@@ -39,6 +39,13 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
                         .findings
                         .into_iter()
                         .map(|(name, text)| v1::NodeFinding { name, text })
+                        .collect(),
+                    disks: (member.faults.disks.into_iter())
+                        .map(|DiskSpace { directory, size_bytes, free_bytes }| v1::NodeDisk {
+                            directory,
+                            size_bytes,
+                            free_bytes,
+                        })
                         .collect(),
                     version: status.version,
                     clock_off_ms: member.clock_off_ms,

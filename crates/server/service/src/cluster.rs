@@ -46,6 +46,7 @@ pub struct Cluster<E: Env> {
     root_needs: root_needs::RootNeeds,
     observations: parking_lot::Mutex<findings::Observations>,
     passes: parking_lot::Mutex<stored_material::Passes>,
+    disks: parking_lot::Mutex<Vec<crate::messages::DiskSpace>>,
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
     /// Removals share this. Between their steps, a node that is still joining must not be added again.
@@ -75,6 +76,7 @@ impl<E: Env> Cluster<E> {
             roots: Arc::clone(roots),
             root_needs: root_needs::RootNeeds::default(),
             passes: parking_lot::Mutex::default(),
+            disks: parking_lot::Mutex::default(),
             observations: parking_lot::Mutex::default(),
             voters_change_rounds: AtomicU32::new(0),
             removals: tokio::sync::RwLock::default(),

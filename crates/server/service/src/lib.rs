@@ -94,6 +94,7 @@ pub use kms::Kms;
 pub use links::forwarding::ForwardedHandler;
 pub use links::trust::{ExposedAccessKeys, parse_link_trust};
 pub use links::{Decision, LinkInfo, PeerBundle, RegionDelays, RegionLinks, RegionsStatus};
+pub use messages::DiskSpace;
 pub use messages::NodeFaults;
 pub use messages::Pruning;
 pub use messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};

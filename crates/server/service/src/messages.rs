@@ -216,6 +216,20 @@ pub struct NodeFaults {
     /// When the node has last opened all its stored key material.
     #[serde(with = "keyward_state::codec::Since::<12>")]
     pub material_checked: Option<keyward_model::Timestamp>,
+    /// The space of its directories.
+    #[serde(with = "keyward_state::codec::Since::<18>")]
+    pub disks: Vec<DiskSpace>,
+}
+
+/// The space on the disk of one of a node's directories.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct DiskSpace {
+    /// `data` or `audit`.
+    pub directory: String,
+    /// The size of the disk.
+    pub size_bytes: u64,
+    /// What the node can still use of it.
+    pub free_bytes: u64,
 }
 
 /// A request about a node's trail. Serialized by position.

@@ -66,6 +66,10 @@ pub fn update(kms: &Kms<RealEnv>) {
     if let Some(facts) = &state.region {
         let (region, id) = (facts.region.to_string(), kms.node().id().to_string());
         metrics::gauge!("keyward_node_info", "region" => region, "member" => id).set(1.0);
+        let time_ms = kms.node().region_now().0 - state.clock_offset_ms;
+        metrics::gauge!("keyward_region_time_seconds").set(time_ms as f64 / 1000.0);
+        metrics::gauge!("keyward_roots_not_admitted")
+            .set(state.roots_not_admitted().count() as f64);
         update_backup_gauges(&state, kms.node().region_now());
     }
     update_quota_metrics(kms);

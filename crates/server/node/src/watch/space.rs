@@ -1,9 +1,9 @@
-//! Keeps the audit trail from filling its disk.
+//! Reports the free space, and keeps the audit trail from filling its disk.
 
 use std::sync::Arc;
 
 use keyward_env::{Env, RealEnv};
-use keyward_service::{Kms, Pruning};
+use keyward_service::{DiskSpace, Kms, Pruning};
 
 use super::INTERVAL;
 use crate::config::Config;
@@ -12,7 +12,10 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
     let config = Arc::new(config);
     while !kms.node().is_stopped() {
         let own = Arc::clone(&config);
-        kms.audit().set_in_reserve(RealEnv.blocking(move || crate::reserve::maintain(&own)).await);
+        let (is_in_reserve, disks) =
+            RealEnv.blocking(move || (crate::reserve::maintain(&own), measure(&own))).await;
+        kms.audit().set_in_reserve(is_in_reserve);
+        kms.cluster.note_disks(disks);
         for (days, without_backup) in
             [(config.audit.keep_days, true), (config.audit.keep_backed_up_days, false)]
         {
@@ -22,4 +25,19 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
         }
         RealEnv.sleep(INTERVAL).await;
     }
+}
+
+/// Returns the space of each directory that can be read, and sets its gauges. Blocks.
+#[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
+fn measure(config: &Config) -> Vec<DiskSpace> {
+    let measure = |(name, directory): (&'static str, std::path::PathBuf)| {
+        let disk = rustix::fs::statvfs(directory).ok()?;
+        let [size_bytes, free_bytes] =
+            [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
+        metrics::gauge!("keyward_disk_size_bytes", "directory" => name).set(size_bytes as f64);
+        metrics::gauge!("keyward_disk_free_bytes", "directory" => name).set(free_bytes as f64);
+        Some(DiskSpace { directory: name.to_owned(), size_bytes, free_bytes })
+    };
+    let directories = [("data", config.node.data.clone()), ("audit", config.audit_directory())];
+    directories.into_iter().filter_map(measure).collect()
 }

@@ -13,7 +13,7 @@ use super::findings::{BEHIND_TEXT, LAG_MAX};
 use crate::access::call::OperatorCall;
 use crate::certificates::expiry::operators_expire;
 use crate::errors::not_initialized;
-use crate::messages::{AppRequest, AppResponse, NodeFaults};
+use crate::messages::{AppRequest, AppResponse, DiskSpace, NodeFaults};
 
 /// How long a node may take to report its status.
 pub(crate) const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -207,6 +207,13 @@ impl<E: Env> Cluster<E> {
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
         let is_reported = self.host.node.state().version() >= RegionVersion::RETIREMENT;
         let material_checked = self.material_checked().filter(|_| is_reported);
-        NodeFaults { outage, failing_roots, findings, material_checked }
+        let has_disks = self.host.node.state().version() >= RegionVersion::NODE_FACTS;
+        let disks = if has_disks { self.disks.lock().clone() } else { Vec::new() };
+        NodeFaults { outage, failing_roots, findings, material_checked, disks }
+    }
+
+    /// Sets the space that this node reports in its status.
+    pub fn note_disks(&self, disks: Vec<DiskSpace>) {
+        *self.disks.lock() = disks;
     }
 }
