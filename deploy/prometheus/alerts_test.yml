@@ -911,3 +911,67 @@ tests:
       - expr: max_over_time(ALERTS{alertname="KeywardDeletionsOverdue", alertstate="firing", kms_region!="bad"}[2d])
         eval_time: 20m
         exp_samples: []
+
+  - name: KeywardRegionTimeWrong
+    interval: 1m
+    input_series:
+      - series: keyward_region_time_seconds{kms_region="bad", instance="n1"}
+        values: 7200+60x80
+      - series: keyward_region_time_seconds{kms_region="good", instance="n1"}
+        values: 200+60x80
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardRegionTimeWrong", alertstate="firing", kms_region="bad"})
+        eval_time: 70m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardRegionTimeWrong", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 70m
+        exp_samples: []
+
+  - name: KeywardHsmDown
+    interval: 1m
+    input_series:
+      - series: keyward_finding{kms_region="bad", instance="n1", finding="hsm-down"}
+        values: 1x80
+      - series: keyward_finding{kms_region="bad", instance="n2", finding="hsm-down"}
+        values: 1x80
+      - series: keyward_finding{kms_region="good", instance="n1", finding="hsm-down"}
+        values: 1x80
+      - series: keyward_finding{kms_region="good", instance="n2", finding="hsm-down"}
+        values: 0x80
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardHsmDown", alertstate="firing", kms_region="bad"})
+        eval_time: 70m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardHsmDown", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 70m
+        exp_samples: []
+
+  - name: KeywardRootNotAdmitted
+    interval: 1m
+    input_series:
+      - series: keyward_roots_not_admitted{kms_region="bad", instance="n1"}
+        values: 1x80
+      - series: keyward_roots_not_admitted{kms_region="good", instance="n1"}
+        values: 1x30 0x50
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardRootNotAdmitted", alertstate="firing", kms_region="bad"})
+        eval_time: 70m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardRootNotAdmitted", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 70m
+        exp_samples: []
+
+  - name: KeywardAwsCertificateExpired
+    interval: 1m
+    input_series:
+      - series: keyward_certificate_expiry_timestamp_seconds{kms_region="bad", instance="n1", holder="aws"}
+        values: 3600x80
+      - series: keyward_certificate_expiry_timestamp_seconds{kms_region="good", instance="n1", holder="aws"}
+        values: 86400x80
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardAwsCertificateExpired", alertstate="firing", kms_region="bad"})
+        eval_time: 70m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardAwsCertificateExpired", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 70m
+        exp_samples: []

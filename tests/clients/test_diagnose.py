@@ -5,9 +5,11 @@ import os
 import re
 import subprocess
 import tarfile
+import tomllib
 
 import pytest
-from support import OTHER_REGION, REGION, ROOT, Regions, wait_until
+from monitoring import LoneNode, dev_nodes
+from support import OTHER_REGION, REGION, ROOT, Regions, run, wait_until
 from test_access_commands import Person
 
 USER = "arn:aws:iam::111122223333:user/"
@@ -35,7 +37,7 @@ def test_each_flaw_is_found_until_it_is_repaired(regions, tmp_path):
     result = diagnose(regions)
     assert result.returncode == 1
     assert "these checks failed: recovery-key, backup" in result.stderr
-    assert "next: keyward recovery-key create" in result.stdout
+    assert "next: Run `keyward recovery-key create" in result.stdout
     assert "warning: with 1 of 3 voters" in findings(regions, "nodes")
     assert findings(regions, "operators").startswith("warning: there is only one operator")
     assert re.search(f"warning: wide links.*{OTHER_REGION}", findings(regions, "links"))
@@ -129,7 +131,7 @@ def test_a_root_in_a_plain_file_beside_stronger_ones_is_a_problem(binary, tmp_pa
         assert findings(regions, "roots").startswith("ok")
         leave_file(1)
         leave_file(3)
-        assert re.fullmatch(r"problem: plain files .*: file:\w+ of node 2", findings(regions, "roots"))
+        assert re.fullmatch(r"problem: weaker roots .*: file:\w+ of node 2", findings(regions, "roots"))
         leave_file(2)
         assert findings(regions, "roots").startswith("ok")
 
@@ -144,3 +146,43 @@ def test_a_root_in_a_plain_file_beside_stronger_ones_is_a_problem(binary, tmp_pa
             ["bash", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=False
         )
         assert (result.returncode, result.stdout) == (1, "") and "a root in a plain file" in result.stderr
+
+
+def test_the_list_has_each_finding_of_a_node_and_diagnose_runs_each_check(regions):
+    checks = tomllib.loads((ROOT / "crates/tools/commands/checks.toml").read_text())["check"]
+    declared = {it["finding"] for check in checks for it in check["condition"] if "finding" in it}
+    [node] = dev_nodes(regions, REGION)
+    assert {labels.split('"')[1] for labels in wait_until(lambda: node.series("keyward_finding"))} == declared
+    ran = {one["Check"] for one in json.loads(diagnose(regions, "--output", "json").stdout)["Findings"]}
+    of_commands = {check["name"] for check in checks if any("result" in it for it in check["condition"])}
+    assert of_commands - ran == {"rehearsal", "key-stores"} and ran <= of_commands
+
+
+def test_a_nearly_full_disk_fails_both_commands(binary, module_directory):
+    node, disk = LoneNode(binary, module_directory("node")), module_directory("disk")
+    script = 'mount -t tmpfs -o size=1g tmpfs "$0" && cp -a "$1"/. "$0" && shift && exec "$@"'
+    wrapper = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, disk, node.directory / "data/audit"]
+
+    def about_disks():
+        found = json.loads(node.call("diagnose", "--output=json").stdout)["Findings"]
+        return [one["Result"] for one in found if one["Check"] == "disks" and "audit disk" in one["Detail"]]
+
+    with node.running(*wrapper, KEYWARD_AUDIT_DIRECTORY=str(disk), KEYWARD_AUDIT_RESERVE_BYTES="1000000") as process:
+        assert set(about_disks()) <= {"ok"}
+        used = node.value("keyward_disk_size_bytes", directory="audit") - node.value(
+            "keyward_disk_free_bytes", directory="audit"
+        )
+        run(
+            "nsenter",
+            "--target",
+            str(process.pid),
+            "--user",
+            "--mount",
+            "mount",
+            "-o",
+            f"remount,size={int(used * 1.08)}",
+            disk,
+        )
+        wait_until(lambda: about_disks() == ["problem"])
+        check = node.call("cluster", "status", "--check")
+        assert check.returncode == 5 and "the audit disk of node 1 has" in check.stderr

@@ -1,13 +1,14 @@
-"""Writes docs/reference/alerts.md from the rules for Prometheus."""
+"""Writes docs/reference/alerts.md from the list of checks."""
 
 import re
+import textwrap
 from typing import Any
 
-import yaml
+import checks_page
+from checks_page import LIST, RULES
 from markup import page, prose, sentence, table
-from pages import ROOT, anchor
+from pages import anchor
 
-RULES = "deploy/prometheus/alerts.yml"
 INTRODUCTION = f"""
 These are the rules of [alerts.yml](../../{RULES}). [Monitoring](../operate/monitoring.md) says how to load them,
 and [Metrics](metrics.md) explains what they read. Page somebody for a `critical` alert. A `warning` can wait for the
@@ -16,8 +17,7 @@ next working day. In a summary, a name in capitals stands for a label or the val
 
 
 def groups() -> dict[str, list[dict[str, Any]]]:
-    found = yaml.safe_load((ROOT / RULES).read_text())["groups"]
-    return {group["name"].removeprefix("keyward-").capitalize(): group["rules"] for group in found}
+    return {name.replace("-", " ").capitalize(): rules for name, rules in checks_page.groups().items()}
 
 
 def link(rule: dict[str, Any], page_name: str = "") -> str:
@@ -39,7 +39,7 @@ See [{notes["manual"]}](../{notes["manual"]}).
 It fires as `{rule["labels"]["severity"]}` {when}:
 
 ```text
-{rule["expr"].strip()}
+{textwrap.fill(rule["expr"], 110, break_long_words=False, break_on_hyphens=False)}
 ```"""
 
 
@@ -51,4 +51,4 @@ def generate() -> dict[str, str]:
     blocks = [INTRODUCTION, table(["about", "critical", "warning"], rows)]
     for name, rules in groups().items():
         blocks += [f"## {name}", *map(describe, rules)]
-    return {"alerts.md": page("Alerts", RULES, *blocks)}
+    return {"alerts.md": page("Alerts", LIST, *blocks)}

@@ -5,6 +5,7 @@ import pathlib
 import re
 
 import alerts_page
+import checks_page
 import commands_page
 import errors_page
 import grpc_page
@@ -21,6 +22,7 @@ from pages import ROOT
 REFERENCE = ROOT / "docs/reference"
 GENERATORS = {
     "alerts": lambda binary: alerts_page.generate(),
+    "checks": lambda binary: checks_page.generate(),
     "commands": commands_page.generate,
     "errors": lambda binary: errors_page.generate(),
     "grpc": lambda binary: grpc_page.generate(),

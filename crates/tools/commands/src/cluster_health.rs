@@ -2,14 +2,13 @@
 
 use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
-use keyward_model::limits::CLOCK_OFFSET_WARNING_MS;
 use keyward_proto::v1;
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 
+use crate::checks::{Condition, list};
+
 /// How long the check waits for a second opinion.
 const OTHERS_TIMEOUT_SECONDS: u64 = 2;
-/// A minute less than the difference at which nodes reject signatures.
-const CALLER_SKEW_MINUTES: i64 = 4;
 
 /// How well a Region works, from the best to the worst.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -56,74 +55,127 @@ impl Verdict {
 /// Like [`judge`], and also compares the Region's time with this machine's clock. If the clocks of all
 /// nodes are wrong, only an outsider can tell.
 pub fn judge_from_here(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
-    let mut verdict = judge(status, voters_expected);
-    let here = RealEnv.wall_now_ms().saturating_add(status.clock_offset_ms) / 1000;
-    let lead_minutes = status.time.map_or(0, |time| time.seconds.saturating_sub(here) / 60);
-    if lead_minutes.abs() >= CALLER_SKEW_MINUTES {
-        let side = if lead_minutes > 0 { "ahead of" } else { "behind" };
-        verdict.health = verdict.health.max(Health::Degraded);
-        verdict.reasons.push(format!(
-            "its time is {} min {side} this machine's clock, and SDKs fail from 5 min on: correct the clocks that are wrong",
-            lead_minutes.abs()
-        ));
-    }
-    verdict
+    verdict(status, conditions_from_here(status, voters_expected))
 }
 
 /// Judges what the nodes report.
 pub fn judge(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
-    let voters = || status.nodes.iter().filter(|node| node.role == "voter");
-    let (count, up) = (voters().count(), voters().filter(|node| node.reachable).count());
-    let has_majority = up > count / 2;
-    let mut reasons = Vec::new();
-    if !has_majority {
-        reasons.push(format!("only {up} of {count} voters respond, which is no majority"));
-    } else if status.leader_id.is_none() {
-        reasons.push("there is no leader".to_owned());
-    }
-    if count < voters_expected {
-        reasons.push(format!("it has {count} voters instead of {voters_expected}"));
-    }
-    if status.voters_change {
-        reasons.push("a change of the voters is not finished".to_owned());
-    }
-    for node in &status.nodes {
-        let id = node.node_id;
-        reasons.extend(outage(node).map(|why| format!("node {id} {why}")));
-        reasons.extend(
-            node.failing_root_ids.iter().map(|root| format!("root {root} of node {id} fails")),
-        );
-        if let Some(ms) =
-            node.clock_off_ms.filter(|ms| ms.saturating_abs() > CLOCK_OFFSET_WARNING_MS)
-        {
-            reasons.push(format!("the clock of node {id} is off by {} s", ms / 1000));
-        }
-    }
-    let mut findings = std::collections::BTreeMap::<&str, Vec<String>>::new();
-    for node in &status.nodes {
-        for finding in node.findings.iter().filter(|it| node.outage.as_ref() != Some(&it.text)) {
-            findings.entry(&finding.text).or_default().push(format!("node {}", node.node_id));
-        }
-    }
-    reasons.extend(findings.iter().map(|(text, nodes)| format!("{}: {text}", nodes.join(", "))));
-    reasons.extend(
-        status.fault_rules.iter().map(|rule| {
-            format!("{} (`keyward fault clear` ends it)", crate::faults::describe(rule))
-        }),
-    );
-    if has_majority && up > 1 && voters().all(|node| !node.reachable || node.lease == "none") {
-        let why = "a majority responds, but has no working leader: if that lasts, check the links between \
-                   the nodes, whose round trips must be under 50 ms";
-        reasons.push(why.to_owned());
-    }
-    let health = if !has_majority || status.nodes.iter().all(|node| outage(node).is_some()) {
+    verdict(status, conditions(status, voters_expected))
+}
+
+fn verdict(status: &v1::ClusterStatusResponse, found: Vec<(Condition, String)>) -> Verdict {
+    debug_assert!(found.iter().all(|(condition, _)| condition.in_status));
+    let has_no_majority = found.iter().any(|(condition, _)| *condition == list::NO_MAJORITY);
+    let health = if has_no_majority || status.nodes.iter().all(|node| outage(node).is_some()) {
         Health::NotServing
-    } else if reasons.is_empty() {
+    } else if found.is_empty() {
         Health::Healthy
     } else {
         Health::Degraded
     };
-    Verdict { health, reasons }
+    Verdict { health, reasons: found.into_iter().map(|(_, reason)| reason).collect() }
+}
+
+/// Returns the conditions that [`judge_from_here`] finds, each with its reason.
+pub(crate) fn conditions_from_here(
+    status: &v1::ClusterStatusResponse,
+    voters_expected: usize,
+) -> Vec<(Condition, String)> {
+    let mut found = conditions(status, voters_expected);
+    let here = RealEnv.wall_now_ms().saturating_add(status.clock_offset_ms) / 1000;
+    let lead = status.time.map_or(0, |time| time.seconds.saturating_sub(here));
+    if lead.unsigned_abs() >= list::CALLER_SKEW_SECONDS.into() {
+        let side = if lead > 0 { "ahead of" } else { "behind" };
+        let reason = format!(
+            "its time is {} min {side} this machine's clock, and SDKs fail from 5 min on: correct the clocks that are wrong",
+            lead.unsigned_abs() / 60
+        );
+        found.push((list::CALLER_SKEW, reason));
+    }
+    found
+}
+
+fn conditions(
+    status: &v1::ClusterStatusResponse,
+    voters_expected: usize,
+) -> Vec<(Condition, String)> {
+    let voters = || status.nodes.iter().filter(|node| node.role == "voter");
+    let (count, up) = (voters().count(), voters().filter(|node| node.reachable).count());
+    let has_majority = up > count / 2;
+    let mut found = Vec::new();
+    if !has_majority {
+        found.push((
+            list::NO_MAJORITY,
+            format!("only {up} of {count} voters respond, which is no majority"),
+        ));
+    } else if status.leader_id.is_none() {
+        found.push((list::NO_LEADER, "there is no leader".to_owned()));
+    }
+    if count < voters_expected {
+        found.push((
+            list::VOTERS_MISSING,
+            format!("it has {count} voters instead of {voters_expected}"),
+        ));
+    }
+    if status.voters_change {
+        found.push((list::VOTERS_CHANGE, "a change of the voters is not finished".to_owned()));
+    }
+    found.extend(status.nodes.iter().flat_map(conditions_of_node));
+    let mut findings = std::collections::BTreeMap::<(&str, &str), Vec<String>>::new();
+    for node in &status.nodes {
+        for it in node.findings.iter().filter(|it| node.outage.as_ref() != Some(&it.text)) {
+            findings
+                .entry((&it.text, &it.name))
+                .or_default()
+                .push(format!("node {}", node.node_id));
+        }
+    }
+    for ((text, name), nodes) in findings {
+        found.push((Condition::of_finding(name), format!("{}: {text}", nodes.join(", "))));
+    }
+    for rule in status.fault_rules.iter().map(crate::faults::describe) {
+        found.push((list::FAULT_RULE, format!("{rule} (`keyward fault clear` ends it)")));
+    }
+    if has_majority && up > 1 && voters().all(|node| !node.reachable || node.lease == "none") {
+        let why = "a majority responds, but has no working leader: if that lasts, check the links between \
+                   the nodes, whose round trips must be under 50 ms";
+        found.push((list::NO_LEADER, why.to_owned()));
+    }
+    found
+}
+
+fn conditions_of_node(node: &v1::NodeStatus) -> Vec<(Condition, String)> {
+    let (id, mut found) = (node.node_id, Vec::new());
+    let out = if node.reachable { list::NODE_NOT_SERVING } else { list::NODE_DOWN };
+    found.extend(outage(node).map(|why| (out, format!("node {id} {why}"))));
+    for root in &node.failing_root_ids {
+        found.push((list::ROOT_FAILING, format!("root {root} of node {id} fails")));
+    }
+    let is_off = |ms: &i64| ms.unsigned_abs() > 1000 * u64::from(list::CLOCK_OFF_SECONDS);
+    if let Some(ms) = node.clock_off_ms.filter(is_off) {
+        found.push((list::CLOCK_OFF, format!("the clock of node {id} is off by {} s", ms / 1000)));
+    }
+    for disk in node.disks.iter().filter(|it| space_of(it) == Some(list::DISK_FULL)) {
+        found.push((list::DISK_FULL, describe_disk(id, disk)));
+    }
+    found
+}
+
+/// Returns whether a disk is full, or low.
+pub(crate) fn space_of(disk: &v1::NodeDisk) -> Option<Condition> {
+    let is_below = |percent: u32| disk.free_bytes < disk.size_bytes / 100 * u64::from(percent);
+    let is_full =
+        is_below(list::DISK_FULL_PERCENT) || disk.free_bytes >> 20 < list::DISK_FULL_MIB.into();
+    is_below(list::DISK_LOW_PERCENT).then_some(if is_full {
+        list::DISK_FULL
+    } else {
+        list::DISK_LOW
+    })
+}
+
+pub(crate) fn describe_disk(node: u64, disk: &v1::NodeDisk) -> String {
+    let (free, size) = (disk.free_bytes >> 20, disk.size_bytes >> 20);
+    format!("the {} disk of node {node} has {free} of {size} MiB free", disk.directory)
 }
 
 /// Returns why a node serves no calls.
@@ -189,7 +241,7 @@ mod tests {
             role: if node_id < 4 { "voter" } else { "learner" }.to_owned(),
             reachable: true,
             lease: "follower".to_owned(),
-            clock_off_ms: Some(-CLOCK_OFFSET_WARNING_MS),
+            clock_off_ms: Some(-keyward_model::limits::CLOCK_OFFSET_WARNING_MS),
             ..Default::default()
         };
         let nodes = (1..=4).map(node).collect();
@@ -226,6 +278,23 @@ mod tests {
         ];
         for (change, reason) in cases {
             assert_eq!(judged(change), (Health::Degraded, reason.to_owned()));
+        }
+    }
+
+    #[test]
+    fn a_full_disk_degrades_a_region_and_a_low_one_does_not() {
+        let (low, full) = (Some(list::DISK_LOW), Some(list::DISK_FULL));
+        for (free, size, space) in
+            [(7_000, 100_000, low), (1_900, 100_000, full), (400, 5_000, full), (400, 1_000, None)]
+        {
+            let disk = v1::NodeDisk {
+                directory: "data".into(),
+                free_bytes: free << 20,
+                size_bytes: size << 20,
+            };
+            assert_eq!(space_of(&disk), space);
+            let (health, _) = judged(|it| it.nodes[0].disks.push(disk));
+            assert_eq!(health == Health::Degraded, space == full);
         }
     }
 

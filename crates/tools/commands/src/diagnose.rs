@@ -16,12 +16,13 @@ use keyward_terminal::{ConnectArgs, Failure, NewFile, with_spinner};
 use serde_json::{Value, json};
 
 use checks::Limits;
-pub use checks::{Finding, Severity};
 use facts::Facts;
 
 use crate::LocalNode;
+use crate::checks::{Finding, Severity, list};
 
-const DEFAULT_LIMITS: Limits = Limits { expiry_days: 14, backup_hours: 26 };
+const DEFAULT_LIMITS: Limits =
+    Limits { expiry_days: list::EXPIRY_DAYS, backup_hours: list::BACKUP_HOURS };
 
 /// The options of `keyward diagnose`.
 #[derive(Args)]

@@ -8,6 +8,7 @@
 //!   directory of the same name has its parts.
 //! * `keys.rs` and `keys/`: keys, aliases, grants, key stores, and the commands that use keys.
 //! * `access.rs` and `access/`: users, groups, roles, policies and approvals.
+//! * `checks.rs`: the list of checks, by which `cluster_health.rs` and `diagnose.rs` judge a Region.
 //! * `all_regions.rs`: changes that a command makes in every Region.
 //! * `signals.rs`: Ctrl-C and SIGTERM.
 
@@ -22,6 +23,7 @@ pub mod authorities;
 pub mod bench;
 mod budgets;
 pub mod certificate_files;
+mod checks;
 pub mod cluster_health;
 pub mod diagnose;
 pub mod diff;
@@ -53,8 +55,9 @@ pub use access_keys::AccessKeyCommand;
 pub use audit::AuditCommand;
 pub use authorities::AuthorityCommand;
 pub use bench::BenchCommand;
+pub use checks::{Finding, Severity};
 pub use cluster_health::{Health, Verdict, fetch_status, judge, judge_from_here, outage};
-pub use diagnose::{DiagnoseArgs, Finding, Severity, findings};
+pub use diagnose::{DiagnoseArgs, findings};
 pub use file::FileCommand;
 pub use hsms::HsmCommand;
 pub use keys::{AliasCommand, GrantCommand, KeyCommand, KeyStoreCommand};

@@ -6,52 +6,14 @@ use keyward_terminal::output::date;
 use prost_types::Timestamp;
 
 use super::facts::{Fact, Facts};
-use crate::cluster_health::{Health, judge_from_here};
+use crate::checks::{Condition, Finding, Severity, list};
+use crate::cluster_health::{conditions_from_here, describe_disk, space_of};
 use crate::upgrade::Versions;
 
 const HOUR: i64 = 3600;
 const DAY: i64 = 24 * HOUR;
 /// The most names in one finding.
 const NAMES_MAX: usize = 5;
-/// A node with the default lifetime of certificates has then failed to renew for three days.
-const NODE_CERTIFICATE_LEFT_MIN: i64 = 7 * DAY;
-/// Every TLS library accepts the files of so many former CAs, except for GnuTLS.
-const FORMER_AUTHORITIES_MAX: u32 = 6;
-/// The id of a root begins with its provider.
-const FILE_ROOT_PREFIX: &str = "file:";
-/// The lag of a link that counts as a problem.
-const LAG_MAX_MS: u64 = 60_000;
-
-/// How bad a finding is.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Severity {
-    Ok,
-    /// A risk that an operator may have chosen.
-    Warning,
-    /// The Region did not respond.
-    Unknown,
-    Problem,
-}
-
-impl Severity {
-    pub fn name(self) -> &'static str {
-        match self {
-            Self::Ok => "ok",
-            Self::Warning => "warning",
-            Self::Unknown => "unknown",
-            Self::Problem => "problem",
-        }
-    }
-}
-
-/// A result of a check.
-#[derive(Debug)]
-pub struct Finding {
-    pub check: &'static str,
-    pub severity: Severity,
-    pub detail: String,
-    pub next: Option<&'static str>,
-}
 
 /// From when on a time counts as a problem.
 #[derive(Clone, Copy)]
@@ -60,45 +22,68 @@ pub struct Limits {
     pub backup_hours: u32,
 }
 
-/// The findings of one check.
+/// The findings so far.
+#[derive(Default)]
 struct Check {
-    name: &'static str,
     findings: Vec<Finding>,
+    /// The conditions that need no further finding from the nodes' status.
+    explained: Vec<Condition>,
 }
 
 impl Check {
     /// Runs a check. It returns the text for the case that it has found nothing.
     fn run<T>(
-        name: &'static str,
+        &mut self,
+        check: &'static str,
         fact: &Fact<T>,
-        check: impl FnOnce(&mut Self, &T) -> String,
-    ) -> Vec<Finding> {
-        let mut this = Self { name, findings: Vec::new() };
+        run: impl FnOnce(&mut Self, &T) -> String,
+    ) {
         let (severity, detail) = match fact {
-            Ok(fact) => (Severity::Ok, check(&mut this, fact)),
+            Ok(fact) => (Severity::Ok, run(self, fact)),
             Err(error) => (Severity::Unknown, error.to_string()),
         };
-        if this.findings.is_empty() {
-            this.findings.push(Finding { check: name, severity, detail, next: None });
-        }
-        this.findings
+        self.findings.push(Finding { check, severity, detail, next: None });
     }
 
-    fn add(&mut self, severity: Severity, detail: impl Into<String>, next: &'static str) {
-        let (check, detail) = (self.name, detail.into());
-        self.findings.push(Finding { check, severity, detail, next: Some(next) });
+    fn add(&mut self, condition: Condition, detail: impl Into<String>) {
+        self.explained.push(condition);
+        self.findings.push(condition.finding(detail.into()));
     }
 
     /// Adds one finding for all `names`, if there are any.
-    fn add_list(&mut self, severity: Severity, what: &str, names: &[String], next: &'static str) {
-        let shown = names[..names.len().min(NAMES_MAX)].join(", ");
-        match names.len() {
-            0 => {}
-            1..=NAMES_MAX => self.add(severity, format!("{what}: {shown}"), next),
-            all => {
-                self.add(severity, format!("{what}: {shown}, and {} more", all - NAMES_MAX), next);
-            }
+    fn add_list(&mut self, condition: Condition, what: &str, names: &[String]) {
+        if !names.is_empty() {
+            self.add(condition, listed(what, names));
         }
+    }
+
+    fn add_silent(&mut self, check: &'static str, nodes: impl Iterator<Item = u64>) {
+        let nodes = Vec::from_iter(nodes.map(|id| format!("node {id}")));
+        if !nodes.is_empty() {
+            let (detail, next) =
+                (listed("no response", &nodes), Some("`keyward cluster status` shows each node."));
+            self.findings.push(Finding { check, severity: Severity::Unknown, detail, next });
+        }
+    }
+
+    /// Adds what `cluster status --check` finds, and returns the findings in the order of the list.
+    fn finish(mut self, status: Option<&v1::ClusterStatusResponse>) -> Vec<Finding> {
+        let of_status = status.into_iter().flat_map(|status| conditions_from_here(status, 0));
+        let of_status = of_status.filter(|(condition, _)| !self.explained.contains(condition));
+        self.findings.extend(of_status.map(|(condition, reason)| condition.finding(reason)));
+        let failed = self.findings.iter().filter(|it| it.severity != Severity::Ok);
+        let failed = Vec::from_iter(failed.map(|it| it.check));
+        self.findings.retain(|it| it.severity != Severity::Ok || !failed.contains(&it.check));
+        self.findings.sort_by_key(|it| list::CHECKS.iter().position(|name| *name == it.check));
+        self.findings
+    }
+}
+
+fn listed(what: &str, names: &[String]) -> String {
+    let shown = names[..names.len().min(NAMES_MAX)].join(", ");
+    match names.len().saturating_sub(NAMES_MAX) {
+        0 => format!("{what}: {shown}"),
+        more => format!("{what}: {shown}, and {more} more"),
     }
 }
 
@@ -106,104 +91,71 @@ impl Check {
 pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     let (now, soon) = (facts.now, facts.now + i64::from(limits.expiry_days) * DAY);
     let status = facts.status.as_ref().ok();
-    let has_backups = status.is_none_or(|status| {
-        Versions(status).region() >= u32::from(RegionVersion::RECOVERY_KEYS.number())
-    });
+    let has = |version: RegionVersion| {
+        status.is_none_or(|it| Versions(it).region() >= version.number().into())
+    };
     let outside = facts.authorities.as_deref().unwrap_or_default();
     let has_outside = outside.iter().any(|one| one.trusted && seconds(one.not_after) > now);
-    let mut findings = Vec::new();
-    findings.extend(Check::run("nodes", &facts.status, |c, status| nodes(c, status, now)));
-    findings.extend(Check::run("roots", &facts.roots, roots));
-    findings.extend(Check::run("key-material", &facts.status, stored_material));
+    let mut all = Check::default();
+    all.run(list::CHECK_NODES, &facts.status, |c, status| nodes(c, status, now));
+    all.run(list::CHECK_CLOCKS, &facts.status, |_, _| {
+        "Region time agrees with this machine's clock".to_owned()
+    });
+    if has(RegionVersion::NODE_FACTS) {
+        all.run(list::CHECK_DISKS, &facts.status, disks);
+    }
+    all.run(list::CHECK_ROOTS, &facts.roots, roots);
+    all.run(list::CHECK_KEY_MATERIAL, &facts.status, stored_material);
     if status.is_some_and(|status| status.rehearsal) {
         // It refuses backups and recovery keys, so their checks could give no advice.
-        findings.push(Finding {
-            check: "rehearsal",
-            severity: Severity::Warning,
-            detail: "this is a rehearsal: these findings say nothing about the real Region".into(),
-            next: Some("stop it when you are done (docs/operate/backups.md#rehearse-a-restore)"),
+        all.run(list::CHECK_REHEARSAL, &facts.status, |c, _| {
+            c.add(
+                list::IS_REHEARSAL,
+                "this is a rehearsal: these findings say nothing about the real Region",
+            );
+            String::new()
         });
-    } else if has_backups {
-        findings.extend(Check::run("recovery-key", &facts.recovery_key, |c, key| {
+    } else if has(RegionVersion::RECOVERY_KEYS) {
+        all.run(list::CHECK_RECOVERY_KEY, &facts.recovery_key, |c, key| {
             recovery_key(c, key.as_ref())
-        }));
-        findings.extend(Check::run("backup", &facts.backup, |c, last| {
+        });
+        all.run(list::CHECK_BACKUP, &facts.backup, |c, last| {
             backup(c, last.as_ref(), now, limits.backup_hours)
-        }));
+        });
         // An earlier Region has no journal, and the check of its version advises the upgrade.
-        if status.is_none_or(|it| Versions(it).region() >= RegionVersion::JOURNAL.number().into()) {
-            findings.extend(Check::run("backup-rule", &facts.unstored, backup_rule));
+        if has(RegionVersion::JOURNAL) {
+            all.run(list::CHECK_BACKUP_RULE, &facts.unstored, backup_rule);
         }
     } else {
-        for name in ["recovery-key", "backup"] {
-            findings.extend(Check::run(name, &Ok(()), |c, ()| {
-                let detail = format!("needs Region version {}", RegionVersion::RECOVERY_KEYS);
-                c.add(Severity::Problem, detail, "upgrade, and finalize (docs/operate/upgrade.md)");
-                String::new()
-            }));
+        for check in [list::CHECK_RECOVERY_KEY, list::CHECK_BACKUP] {
+            let detail = format!("needs Region version {}", RegionVersion::RECOVERY_KEYS);
+            all.findings.push(Finding { check, ..list::VERSION_TOO_OLD.finding(detail) });
         }
     }
     // Earlier nodes would report nothing.
-    if status.is_none_or(|it| {
-        it.nodes.iter().all(|node| {
-            !node.reachable
-                || node.newest_region_version >= Some(RegionVersion::CLAIMS.number().into())
-        })
-    }) {
-        findings.extend(Check::run("roles", &facts.trust, |c, found| {
-            for (severity, what, roles) in [
-                (
-                    Severity::Problem,
-                    "roles that lack the condition that their shared issuer needs",
-                    &found.open,
-                ),
-                (
-                    Severity::Warning,
-                    "roles that decide differently from Region version 14 on",
-                    &found.changing,
-                ),
-            ] {
-                c.add_list(
-                    severity,
-                    what,
-                    &Vec::from_iter(roles.iter().cloned()),
-                    "keyward policy lint --account ID",
-                );
-            }
-            "each role has the condition that its shared issuer needs".to_owned()
-        }));
+    let knows_roles = |node: &v1::NodeStatus| {
+        !node.reachable || node.newest_region_version >= Some(RegionVersion::CLAIMS.number().into())
+    };
+    if status.is_none_or(|it| it.nodes.iter().all(knows_roles)) {
+        all.run(list::CHECK_ROLES, &facts.trust, roles);
     }
-    findings.extend(Check::run("operators", &facts.principals, |c, all| {
-        operators(c, all, has_outside, now)
-    }));
-    findings.extend(Check::run("certificates", &facts.principals, |c, all| {
-        certificates(c, all, now, soon)
-    }));
-    findings
-        .extend(Check::run("authorities", &facts.authorities, |c, all| authorities(c, all, soon)));
-    findings.extend(Check::run("links", &facts.links, |c, region| {
-        if let Some(end) =
-            status.and_then(|it| it.signing_keys_end).filter(|end| end.seconds < now + 7 * DAY)
-        {
-            let detail =
-                format!("access keys of another Region stop working here at {}", date(Some(&end)));
-            c.add(
-                Severity::Problem,
-                detail,
-                "repair the link, or give their users access keys of this Region",
-            );
-        }
-        links(c, region)
-    }));
-    findings.extend(Check::run("budgets", &facts.budgets, |c, all| budgets(c, all)));
-    let can_have_stores = status.is_none_or(|status| {
-        Versions(status).region() >= u32::from(RegionVersion::KEY_STORES.number())
-    });
-    if can_have_stores && !facts.key_stores.as_ref().is_ok_and(Vec::is_empty) {
-        findings.extend(Check::run("key-stores", &facts.key_stores, |c, all| key_stores(c, all)));
+    all.run(list::CHECK_OPERATORS, &facts.principals, |c, all| operators(c, all, has_outside, now));
+    all.run(list::CHECK_CERTIFICATES, &facts.principals, |c, all| certificates(c, all, now, soon));
+    all.run(list::CHECK_AUTHORITIES, &facts.authorities, |c, all| authorities(c, all, soon));
+    if let Some(end) =
+        status.and_then(|it| it.signing_keys_end).filter(|end| end.seconds < now + 7 * DAY)
+    {
+        let detail =
+            format!("access keys of another Region stop working here at {}", date(Some(&end)));
+        all.add(list::SIGNING_KEYS_END, detail);
     }
-    findings.extend(Check::run("upgrade", &facts.status, upgrade));
-    findings
+    all.run(list::CHECK_LINKS, &facts.links, links);
+    all.run(list::CHECK_BUDGETS, &facts.budgets, |c, all| budgets(c, all));
+    if has(RegionVersion::KEY_STORES) && !facts.key_stores.as_ref().is_ok_and(Vec::is_empty) {
+        all.run(list::CHECK_KEY_STORES, &facts.key_stores, |c, all| key_stores(c, all));
+    }
+    all.run(list::CHECK_UPGRADE, &facts.status, upgrade);
+    all.finish(status)
 }
 
 fn seconds(time: Option<Timestamp>) -> i64 {
@@ -214,16 +166,13 @@ fn date_of(seconds: i64) -> String {
     date(Some(&Timestamp { seconds, nanos: 0 }))
 }
 
+fn silent(status: &v1::ClusterStatusResponse) -> impl Iterator<Item = u64> {
+    status.nodes.iter().filter(|node| !node.reachable).map(|node| node.node_id)
+}
+
 fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
     let (mut passes, mut unchecked) = (Vec::new(), Vec::new());
     for node @ v1::NodeStatus { node_id: id, .. } in &status.nodes {
-        if let Some(found) = node.findings.iter().find(|it| it.name == "stored-material") {
-            check.add(
-                Severity::Problem,
-                format!("node {id}: {}", found.text),
-                "keep all backups until this is repaired",
-            );
-        }
         match &node.material_checked {
             Some(time) => {
                 passes.push(format!("node {id} opened all that it had at {}", date(Some(time))))
@@ -232,92 +181,105 @@ fn stored_material(check: &mut Check, status: &v1::ClusterStatusResponse) -> Str
             None => {}
         }
     }
-    let next = "ask again later; nodes report their checks from Region version 12 on";
-    check.add_list(Severity::Warning, "no check is reported yet", &unchecked, next);
-    let silent = status.nodes.iter().filter(|node| !node.reachable);
-    let silent: Vec<_> = silent.map(|node| format!("node {}", node.node_id)).collect();
-    check.add_list(Severity::Unknown, "no response", &silent, "keyward cluster status");
+    check.add_list(list::MATERIAL_UNCHECKED, "no check is reported yet", &unchecked);
+    check.add_silent(list::CHECK_KEY_MATERIAL, silent(status));
     passes.join("; ")
 }
 
 fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> String {
-    let verdict = judge_from_here(status, 0);
-    if verdict.health != Health::Healthy {
-        check.add(Severity::Problem, verdict.reasons.join("; "), "keyward cluster status");
-    }
     let voters = status.nodes.iter().filter(|node| node.role == "voter").count();
     if voters < 3 && !status.rehearsal {
-        let detail = format!("with {voters} of 3 voters, the loss of any node stops the Region");
-        check.add(Severity::Warning, detail, "keyward cluster invite");
+        check.add(
+            list::FEW_VOTERS,
+            format!("with {voters} of 3 voters, the loss of any node stops the Region"),
+        );
     }
     let unrenewed: Vec<String> = (status.nodes.iter())
         .filter_map(|node| Some((node.node_id, node.certificate_not_after?.seconds)))
-        .filter(|(_, end)| *end < now + NODE_CERTIFICATE_LEFT_MIN)
+        .filter(|(_, end)| *end < now + i64::from(list::NODE_CERTIFICATE_DAYS) * DAY)
         .map(|(node, end)| format!("node {node} ({})", date_of(end)))
         .collect();
-    check.add_list(
-        Severity::Warning,
-        "certificates that end within a week",
-        &unrenewed,
-        "unless tls.certificate_seconds is that short, the node's log says why it does not renew",
-    );
-    if status.former_authorities > FORMER_AUTHORITIES_MAX {
+    check.add_list(list::NODE_CERTIFICATE, "certificates that end soon", &unrenewed);
+    if status.former_authorities > list::FORMER_AUTHORITIES_MAX {
         let detail = format!(
             "the CA was replaced {} times, so clients may fail, above all with an older CA file",
             status.former_authorities
         );
-        check.add(
-            Severity::Warning,
-            detail,
-            "see docs/reference/certificates.md#former-cas, and prefer `keyward cluster retire`",
-        );
+        check.add(list::FORMER_AUTHORITIES, detail);
     }
     if status.purpose == "dev" {
         check.add(
-            Severity::Warning,
+            list::DEVELOPMENT,
             "this is a development Region, whose clock an operator can move",
-            "create another Region for production (docs/operate/setup.md)",
         );
     }
     format!("all {} nodes serve", status.nodes.len())
 }
 
-/// Returns the roots in plain files, if a node does without one. The Region is only as safe as its weakest root.
-fn odd_file_roots(roots: &[v1::Root]) -> Vec<String> {
-    let files = || roots.iter().filter(|root| root.root_id.starts_with(FILE_ROOT_PREFIX));
-    if roots.iter().all(|root| files().any(|file| file.node_id == root.node_id)) {
-        return Vec::new();
+fn disks(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
+    let all =
+        || status.nodes.iter().flat_map(|node| node.disks.iter().map(|disk| (node.node_id, disk)));
+    let low = all().filter(|(_, disk)| space_of(disk) == Some(list::DISK_LOW));
+    check.add_list(
+        list::DISK_LOW,
+        "low",
+        &Vec::from_iter(low.map(|(node, disk)| describe_disk(node, disk))),
+    );
+    let unreported = status.nodes.iter().filter(|node| node.disks.is_empty());
+    check.add_silent(list::CHECK_DISKS, unreported.map(|node| node.node_id));
+    let least = all().min_by_key(|(_, disk)| disk.free_bytes);
+    least
+        .map(|(node, disk)| format!("{}, and no other has less", describe_disk(node, disk)))
+        .unwrap_or_default()
+}
+
+fn roles(check: &mut Check, found: &crate::trust_findings::TrustFindings) -> String {
+    for (condition, what, roles) in [
+        (
+            list::ROLE_OPEN,
+            "roles that lack the condition that their shared issuer needs",
+            &found.open,
+        ),
+        (
+            list::ROLE_CHANGING,
+            "roles that decide differently from Region version 14 on",
+            &found.changing,
+        ),
+    ] {
+        check.add_list(condition, what, &Vec::from_iter(roles.iter().cloned()));
     }
-    files().map(|root| format!("{} of node {}", root.root_id, root.node_id)).collect()
+    "each role has the condition that its shared issuer needs".to_owned()
 }
 
 fn roots(check: &mut Check, listed: &v1::ListRootsResponse) -> String {
-    let flawed = |root: &v1::Root| {
-        let flaw = match root.health.as_str() {
-            "failing" | "absent" => format!("{}: {}", root.health, root.reason),
+    let (mut failing, mut incomplete) = (Vec::new(), Vec::new());
+    for root in &listed.roots {
+        let (flawed, flaw) = match root.health.as_str() {
+            "failing" | "absent" => (&mut failing, format!("{}: {}", root.health, root.reason)),
             _ if !root.registered || root.copies < root.domain_keys => {
-                "does not seal every domain key".to_owned()
+                (&mut incomplete, "does not seal every domain key".to_owned())
             }
             _ if root.shares.iter().any(|share| share.state != "taken") => {
-                "not every share was taken".to_owned()
+                (&mut incomplete, "not every share was taken".to_owned())
             }
-            _ => return None,
+            _ => continue,
         };
-        Some(format!("{} of node {} ({flaw})", root.root_id, root.node_id))
-    };
-    let flawed: Vec<String> = listed.roots.iter().filter_map(flawed).collect();
-    check.add_list(Severity::Problem, "roots in trouble", &flawed, "keyward root list");
-    check.add_list(
-        Severity::Problem,
-        "plain files that open every key, although other nodes have no such root",
-        &odd_file_roots(&listed.roots),
-        "keyward root rotate NODE ROOT PROVIDER (docs/operate/roots.md)",
-    );
-    if !listed.cycle_warning.is_empty() {
-        check.add(Severity::Problem, &listed.cycle_warning, "keyward root add");
+        flawed.push(format!("{} of node {} ({flaw})", root.root_id, root.node_id));
     }
-    let missing: Vec<String> = listed.missing_nodes.iter().map(|id| format!("node {id}")).collect();
-    check.add_list(Severity::Unknown, "no response", &missing, "keyward cluster status");
+    check.add_list(list::ROOT_FAILING, "roots in trouble", &failing);
+    check.add_list(list::ROOT_INCOMPLETE, "roots in trouble", &incomplete);
+    let outside = listed.roots.iter().filter(|root| root.not_admitted);
+    let outside =
+        Vec::from_iter(outside.map(|root| format!("{} of node {}", root.root_id, root.node_id)));
+    let what = match listed.admitted_kinds.join(", ") {
+        kinds if kinds.is_empty() => "weaker roots than other nodes have".to_owned(),
+        kinds => format!("roots of other kinds than {kinds}"),
+    };
+    check.add_list(list::ROOT_NOT_ADMITTED, &what, &outside);
+    if !listed.cycle_warning.is_empty() {
+        check.add(list::ROOT_CYCLE, &listed.cycle_warning);
+    }
+    check.add_silent(list::CHECK_ROOTS, listed.missing_nodes.iter().copied());
     match listed.roots.iter().filter(|root| root.health == "unknown").count() {
         0 => format!("all {} roots work", listed.roots.len()),
         new => format!(
@@ -328,36 +290,34 @@ fn roots(check: &mut Check, listed: &v1::ListRootsResponse) -> String {
 }
 
 fn recovery_key(check: &mut Check, key: Option<&v1::RecoveryKey>) -> String {
-    let next = "keyward recovery-key create FILE, then keyward recovery-key set FILE.pub";
     let Some(key) = key else {
         let detail = "there is none: if all machines are lost with their roots, no backup opens";
-        check.add(Severity::Problem, detail, next);
+        check.add(list::NO_RECOVERY_KEY, detail);
         return String::new();
     };
     if key.authority_replaced {
         let detail = "a node was removed since the key was set, and could forge a snapshot for it";
-        check.add(Severity::Warning, detail, next);
+        check.add(list::RECOVERY_KEY_OUTDATED, detail);
     }
     format!("{}, set at {}", key.fingerprint, date(key.set_at.as_ref()))
 }
 
 fn backup(check: &mut Check, last: Option<&v1::BackupRecord>, now: i64, hours: u32) -> String {
-    let next = "keyward backup run (docs/operate/backups.md#set-up-the-job)";
     let Some(last) = last else {
-        check.add(Severity::Problem, "`keyward backup run` has never stored one", next);
+        check.add(list::NO_BACKUP, "`keyward backup run` has never stored one");
         return String::new();
     };
     let (taken, oldest) = (last.taken_ms / 1000, now - i64::from(hours) * HOUR);
     if taken < oldest {
-        check.add(Severity::Problem, format!("the last one is from {}", date_of(taken)), next);
+        check.add(list::BACKUP_OLD, format!("the last one is from {}", date_of(taken)));
     } else if last.audit_copied_ms.is_none_or(|at| at / 1000 < oldest) {
         let detail = format!(
             "no run has copied the audit trails of all nodes in {hours} hours, or since Region time was corrected"
         );
-        check.add(Severity::Problem, detail, next);
+        check.add(list::AUDIT_COPY_OLD, detail);
     }
     if !last.has_recovery_key {
-        check.add(Severity::Problem, "no recovery key opens the last one", next);
+        check.add(list::BACKUP_WITHOUT_KEY, "no recovery key opens the last one");
     }
     format!("the last one is from {}, in {}", date_of(taken), last.location)
 }
@@ -371,18 +331,10 @@ fn backup_rule(check: &mut Check, status: &v1::GetBackupStatusResponse) -> Strin
     };
     if let Some(why) = &status.blocked {
         let detail = format!("no key can be created or rotated: {why}; {unstored}");
-        check.add(
-            Severity::Problem,
-            detail,
-            "see docs/operate/backups.md#if-the-job-or-the-store-is-down",
-        );
+        check.add(list::BACKUP_BLOCKS_KEYS, detail);
     } else if !status.rule_enabled {
         let detail = format!("it is off, so keys are used before a backup has them; {unstored}");
-        check.add(
-            Severity::Warning,
-            detail,
-            "keyward backup run --follow, then keyward backup rule enable",
-        );
+        check.add(list::BACKUP_RULE_OFF, detail);
     }
     format!("it is on, and a job follows; {unstored}")
 }
@@ -409,10 +361,8 @@ fn operators(check: &mut Check, all: &[v1::Principal], has_outside: bool, now: i
         .filter(|it| !keyward_model::well_known::is_operator_of_restore(&it.arn));
     if named.count() < 2 {
         check.add(
-            Severity::Warning,
-            "there is only one operator: if that key is lost, a node must be stopped to get another",
-            "keyward principal create ARN --kind operator --out NAME",
-        );
+            list::ONE_OPERATOR,
+            "there is only one operator: if that key is lost, a node must be stopped to get another");
     }
     format!("{count} operators can call the Region")
 }
@@ -428,18 +378,8 @@ fn certificates(check: &mut Check, all: &[v1::Principal], now: i64, soon: i64) -
     let names = |ends: &[(i64, &str)]| -> Vec<String> {
         ends.iter().map(|(end, arn)| format!("{arn} ({})", date_of(*end))).collect()
     };
-    check.add_list(
-        Severity::Problem,
-        "about to expire",
-        &names(expiring),
-        "each holder runs: keyward certificate renew",
-    );
-    check.add_list(
-        Severity::Warning,
-        "expired",
-        &names(expired),
-        "keyward principal renew ARN, unless the principal needs no certificate",
-    );
+    check.add_list(list::CERTIFICATE_EXPIRING, "about to expire", &names(expiring));
+    check.add_list(list::CERTIFICATE_EXPIRED, "expired", &names(expired));
     format!("no principal's last certificate expires before {}", date_of(soon))
 }
 
@@ -449,12 +389,7 @@ fn authorities(check: &mut Check, all: &[v1::OutsideAuthority], soon: i64) -> St
         .filter(|authority| seconds(authority.not_after) < soon)
         .map(|authority| format!("{} ({})", authority.subject, date(authority.not_after.as_ref())))
         .collect();
-    check.add_list(
-        Severity::Problem,
-        "outside authorities that expire",
-        &expiring,
-        "keyward authority add FILE, then keyward authority remove FINGERPRINT",
-    );
+    check.add_list(list::AUTHORITY_EXPIRING, "outside authorities that expire", &expiring);
     format!("{} outside authorities are trusted", trusted().count())
 }
 
@@ -464,35 +399,38 @@ fn links(check: &mut Check, region: &v1::DescribeRegionsResponse) -> String {
     };
     let lagging = names(|link| {
         let lags = [link.behind_milliseconds, link.unshipped_milliseconds];
-        link.failing.is_some() || lags.into_iter().flatten().any(|lag| lag > LAG_MAX_MS)
+        link.failing.is_some()
+            || lags.into_iter().flatten().any(|lag| lag > 1000 * u64::from(list::LINK_LAG_SECONDS))
     });
-    check.add_list(Severity::Problem, "down or lagging", &lagging, "keyward region status");
+    check.add_list(list::LINK_LAGGING, "down or lagging", &lagging);
     check.add_list(
-        Severity::Warning,
+        list::LINK_WIDE,
         "wide links, over which a compromised Region reaches every account",
         &names(|link| link.trust.is_none()),
-        "keyward region trust --help",
     );
     check.add_list(
-        Severity::Warning,
+        list::SECRETS_SHARED,
         "Regions that may know the secrets of access keys",
         &names(|link| link.access_keys_to_replace.as_ref().is_some_and(|keys| keys.count > 0)),
-        "replace the access keys that `keyward region status` lists",
     );
     if region.reconciliations > 0 {
         let detail = format!("{} keys have superseded changes", region.reconciliations);
-        check.add(Severity::Warning, detail, "keyward region report");
+        check.add(list::CHANGES_SUPERSEDED, detail);
     }
     format!("{} links, none of them wide or lagging", region.links.len())
 }
 
 fn budgets(check: &mut Check, all: &[v1::Budget]) -> String {
     let full: Vec<String> = (all.iter())
-        .filter(|budget| budget.used_bytes.is_some_and(|used| used > budget.limit_bytes / 5 * 4))
+        .filter(|budget| {
+            budget.used_bytes.is_some_and(|used| {
+                used > budget.limit_bytes / 100 * u64::from(list::BUDGET_PERCENT)
+            })
+        })
         .map(|budget| budget.account.clone().unwrap_or_else(|| budget.scope.clone()))
         .collect();
-    check.add_list(Severity::Warning, "over 80 % used", &full, "keyward quota budget list");
-    "no budget for memory is over 80 % used".to_owned()
+    check.add_list(list::BUDGET_LOW, &format!("over {} % used", list::BUDGET_PERCENT), &full);
+    format!("no budget for memory is over {} % used", list::BUDGET_PERCENT)
 }
 
 fn key_stores(check: &mut Check, all: &[v1::KeyStoreStatus]) -> String {
@@ -512,11 +450,13 @@ fn key_stores(check: &mut Check, all: &[v1::KeyStoreStatus]) -> String {
             orphaned.push(format!("{id} ({count})"));
         }
     }
-    let next = "keyward hsm list";
-    check.add_list(Severity::Problem, "failed, so that their keys are unavailable", &failed, next);
-    check.add_list(Severity::Problem, "down, or missing keys", &troubled, next);
-    check.add_list(Severity::Warning, "failed, without keys", &unused, next);
-    check.add_list(Severity::Warning, "tokens with orphans", &orphaned, next);
+    check.add_list(list::KEY_STORE_FAILING, "failed, so that their keys are unavailable", &failed);
+    check.add_list(list::KEY_STORE_FAILING, "down, or missing keys", &troubled);
+    check.add_list(list::KEY_STORE_UNUSED, "failed, without keys", &unused);
+    check.add_list(list::KEY_STORE_DIFFERS, "tokens with orphans", &orphaned);
+    if !failed.is_empty() || !troubled.is_empty() {
+        check.explained.push(list::HSM_DOWN);
+    }
     let connected = all.iter().filter(|store| store.connection_state == "CONNECTED").count();
     format!(
         "{connected} of {} stores are connected, and none has failed on the called node",
@@ -527,7 +467,7 @@ fn key_stores(check: &mut Check, all: &[v1::KeyStoreStatus]) -> String {
 fn upgrade(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
     let versions = Versions(status);
     if versions.is_pending() {
-        check.add(Severity::Warning, versions.summary(), "keyward cluster upgrade status");
+        check.add(list::UPGRADE_PENDING, versions.summary());
     }
     versions.summary()
 }
