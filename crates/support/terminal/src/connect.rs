@@ -79,16 +79,18 @@ pub struct ConnectArgs {
     pub session: SessionArgs,
 }
 
-/// Returns a client. Errors about the credentials name their `files`.
+/// Returns a client. Errors about the credentials name their `files`. With the CA file, it remembers the members.
 fn client(
     config: &ClientConfig,
     files: [&Option<PathBuf>; 2],
-    is_operator: bool,
+    ca: Option<&Path>,
 ) -> Result<Client, Failure> {
     // Whoever passes --endpoint means that node.
-    let new =
-        if is_operator && !has_option("--endpoint") { crate::members::client } else { Client::new };
-    new(config).map_err(|error| match (&error, files) {
+    let client = match ca.filter(|_| !has_option("--endpoint")) {
+        Some(ca) => crate::members::client(config, ca),
+        None => Client::new(config),
+    };
+    client.map_err(|error| match (&error, files) {
         (ConfigError::Expired(_), [Some(cert), _]) => Failure::from(error).about(cert.display()),
         (ConfigError::KeyMismatch | ConfigError::Tls(_), [Some(cert), Some(key)]) => {
             Failure::from(error).about(format_args!("{} and {}", cert.display(), key.display()))
@@ -108,7 +110,7 @@ impl ConnectArgs {
         if self.has_session() {
             return self.session_client();
         }
-        client(&self.config()?, [&self.cert, &self.key], false)
+        client(&self.config()?, [&self.cert, &self.key], None)
     }
 
     /// Returns the configuration of a client that calls as the principal of `--cert`.
@@ -148,10 +150,12 @@ impl ConnectArgs {
     pub fn operator(&self) -> Result<Client, Failure> {
         self.refuse_session()?;
         match (&self.operator_cert, &self.operator_key) {
-            (Some(_), Some(_)) if !self.cert_overrides_operator() => {
-                client(&self.operator_config()?, [&self.operator_cert, &self.operator_key], true)
-            }
-            _ => client(&self.config()?, [&self.cert, &self.key], true),
+            (Some(_), Some(_)) if !self.cert_overrides_operator() => client(
+                &self.operator_config()?,
+                [&self.operator_cert, &self.operator_key],
+                self.ca.as_deref(),
+            ),
+            _ => client(&self.config()?, [&self.cert, &self.key], self.ca.as_deref()),
         }
     }
 

@@ -14,17 +14,24 @@ fn file_of(endpoints: &[String]) -> Option<PathBuf> {
     Some(state.join("keyward/members").join(first))
 }
 
-fn read(file: &Path) -> Vec<String> {
-    let Ok(input) = Input::file(file, Kind::CONFIGURATION) else { return Vec::new() };
-    String::from_utf8_lossy(input.bytes()).lines().map(str::to_owned).collect()
+/// The first line names the CA file, because the same endpoints can lead to another Region later.
+fn read(file: &Path, first_line: &str) -> Option<Vec<String>> {
+    let input = Input::file(file, Kind::CONFIGURATION).ok()?;
+    let members = str::from_utf8(input.bytes()).ok()?.strip_prefix(first_line)?;
+    Some(members.lines().map(str::to_owned).collect())
 }
 
 /// Returns a client that turns to the remembered members if no endpoint serves.
-pub(crate) fn client(config: &ClientConfig) -> Result<Client, ConfigError> {
-    let Some(file) = file_of(&config.endpoints) else { return Client::new(config) };
-    Client::with_members(config, &read(&file), move |members| {
+pub(crate) fn client(config: &ClientConfig, ca_file: &Path) -> Result<Client, ConfigError> {
+    let Some((file, ca_file)) = file_of(&config.endpoints).zip(std::path::absolute(ca_file).ok())
+    else {
+        return Client::new(config);
+    };
+    let first_line = format!("# {}\n", ca_file.display());
+    Client::with_members(config, &read(&file, &first_line).unwrap_or_default(), move |members| {
+        let text = format!("{first_line}{}\n", members.join("\n"));
         // The call has succeeded, so a home that cannot be written must not fail the command.
         let _ = (file.parent().map_or(Ok(()), std::fs::create_dir_all))
-            .and_then(|()| crate::replace_file(&file, (members.join("\n") + "\n").as_bytes()));
+            .and_then(|()| crate::replace_file(&file, text.as_bytes()));
     })
 }
