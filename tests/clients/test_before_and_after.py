@@ -1,9 +1,11 @@
 """What an approver compares, when a request becomes void, and what no operator can do alone."""
 
+from concurrent.futures import ThreadPoolExecutor
+
 import pytest
 from follow_support import protected
 from history_support import Site
-from marks import Caller
+from marks import Caller, kms_request
 from parity.access import allow, deny, policy, root, trust
 from support import ACCOUNT, REGION, Regions
 from test_access_commands import find
@@ -87,6 +89,32 @@ def test_a_tag_is_shown_with_its_present_value(site):
     assert status(site, request) == "Void"
     [record] = site.records("TagResource", '"replaced"', "restricted")
     assert record["additionalEventData"]["keyward"]["replaced"] == {"tag env": "test"}
+
+
+@pytest.mark.parametrize("door", ["gRPC", "command line"])
+def test_of_approved_changes_of_one_thing_that_run_at_once_only_one_is_made(site, door):
+    by_api = Caller(WithCertificate(site, site.admin.name))
+
+    def tag(key, value):
+        """Returns the error. Only the command line sends an invocation id."""
+        if door == "command line":
+            done = site.admin.run(f"key tag {key} env={value}", status=None)
+            return done.stderr if done.returncode else ""
+        request = kms_request("TagResource", {"KeyId": key, "Tags": [{"TagKey": "env", "TagValue": value}]})
+        answer = by_api("kms", "TagResource", request)
+        return answer if "AccessDenied" in answer else ""
+
+    for _ in range(3):
+        key, values = site.admin("key create")["Arn"], ["a", "b", "c", "d"]
+        for value in values:
+            site.second(f"approval approve {find(r'approval id (.{16})', tag(key, value))}")
+        with ThreadPoolExecutor(len(values)) as pool:
+            errors = list(pool.map(tag, [key] * len(values), values))
+        assert errors.count("") == 1
+        assert all("is void because" in error for error in errors if error)
+        for request in site.second("approval list")["Approvals"]:
+            if request["Status"] == "Pending" and request["Parameters"].get("keyArn") == key:
+                site.second(f"approval deny {request['ApprovalId']}")
 
 
 def test_a_review_shows_what_iam_will_really_do(site):

@@ -25,6 +25,7 @@ use crate::access::authenticate::Identity;
 use crate::access::authorize::principals;
 use crate::access::call::Caller;
 use crate::access::holders::{holders_of, holders_of_family};
+use crate::audit::authors::Authorship;
 use crate::digest::sha256;
 use crate::errors::{hsm_error, internal_error};
 use crate::host::invocation;
@@ -366,7 +367,10 @@ impl<E: Env> Identities<E> {
             digest,
             holders: holders_of(state, caller),
             approver_holders: keyward_state::Holders::default(),
-            used_by: invocation::call_id(),
+            used_by: invocation::call_id().or_else(|| {
+                let has_void = state.version() >= RegionVersion::VOID_REQUESTS;
+                Authorship::current().filter(|_| has_void).map(|it| it.author.call_id())
+            }),
             reason: String::new(),
         };
         let Concern { audience, key } = Concern::of(&approval);

@@ -1,13 +1,32 @@
 //! Voids the requests that a command has outdated.
 
-use keyward_model::RegionVersion;
+use keyward_model::{KmsError, RegionVersion};
 
+use crate::command::Command;
 use crate::identities::apply::approvals::has_same_policies;
-use crate::outcome::VoidCause;
+use crate::ids::CallId;
+use crate::outcome::{ApprovalStatus, Outcome, VoidCause};
 use crate::state::State;
 use crate::tx::Tx;
 
 impl Tx<'_> {
+    /// Makes the change of a call, and removes the approval that the call has used. Other changes can come
+    /// between that use and this command, and may have voided the approval.
+    pub(super) fn run_as_approved(&mut self, call: CallId, command: &Command) -> Outcome {
+        let used = self.state.approvals().values().find(|one| one.used_by == Some(call)).cloned();
+        let Some(used) = used else { return self.run_within_budgets(command) };
+        if let ApprovalStatus::Void(cause) = used.status {
+            return Err(KmsError::access_denied(format!(
+                "request {} is void because {}: ask again by repeating the call",
+                used.id,
+                cause.text()
+            )));
+        }
+        let reply = self.run_within_budgets(command)?;
+        self.remove_approvals(|one| one.used_by == Some(call));
+        Ok(reply)
+    }
+
     /// Returns the state for [`Self::void_outdated_approvals`], if a command could outdate a request.
     pub(crate) fn state_under_review(&self) -> Option<State> {
         let mut all = self.state.approvals().values();

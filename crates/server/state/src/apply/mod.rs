@@ -34,9 +34,13 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     let mut tx = Tx { state, batch, now };
     tx.remove_expired_receipts();
     let (unchanged, reviewed) = (tx.before_change(), tx.state_under_review());
-    let outcome = match &envelope.call {
-        Some(attempt) => tx.run_once(attempt, &envelope.command),
-        None => tx.run_within_budgets(&envelope.command),
+    let command = &envelope.command;
+    let outcome = match (&envelope.call, &envelope.author) {
+        (Some(attempt), _) => tx.run_once(attempt, command),
+        (None, Some(author)) if !command.is_preliminary() => {
+            tx.run_as_approved(author.call_id(), command)
+        }
+        (None, _) => tx.run_within_budgets(command),
     };
     if let Some(before) = reviewed.filter(|_| tx.has_urgent_change(&unchanged)) {
         tx.void_outdated_approvals(&before);

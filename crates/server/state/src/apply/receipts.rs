@@ -80,7 +80,7 @@ impl Tx<'_> {
             return self.run_within_budgets(command);
         }
         let before = self.state.clone();
-        let reply = self.run_within_budgets(command)?;
+        let reply = self.run_as_approved(attempt.id, command)?;
         self.put_receipt(Receipt {
             attempt: attempt.clone(),
             expires: Timestamp(self.date().0 + RETRY_WINDOW_MS),
@@ -88,10 +88,6 @@ impl Tx<'_> {
             subject: subject(command, &before, self.state).unwrap_or(Subject::Nothing),
         });
         self.make_room_for(attempt);
-        let is_used = |approval: &Approval| approval.used_by == Some(attempt.id);
-        if self.state.approvals().values().any(|approval| is_used(approval)) {
-            self.remove_approvals(is_used);
-        }
         Ok(reply)
     }
 }

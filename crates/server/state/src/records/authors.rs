@@ -25,6 +25,14 @@ pub struct Author {
     pub call: String,
 }
 
+impl Author {
+    /// Returns the id under which a call that cannot be retried holds its approval.
+    #[must_use]
+    pub fn call_id(&self) -> crate::CallId {
+        std::array::from_fn(|index| self.id[index % self.id.len()])
+    }
+}
+
 /// A change that too few audit trails have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthoredChange {

@@ -55,8 +55,7 @@ impl Tx<'_> {
 
     pub(crate) fn void_approvals(&mut self, cause: VoidCause, matches: impl Fn(&Approval) -> bool) {
         let (all, now) = (Arc::clone(&self.state.identities.approvals), self.date());
-        let is_open =
-            |one: &Approval| one.used_by.is_none() && one.status.is_live() && now < one.expires;
+        let is_open = |one: &Approval| one.status.is_live() && now < one.expires;
         for one in all.values().filter(|one| is_open(one) && matches(one)) {
             self.put_approval(Approval {
                 status: ApprovalStatus::Void(cause),
@@ -106,8 +105,8 @@ impl Tx<'_> {
     }
 
     /// Returns the status of the approval for a call, and removes the approval if it is decided.
-    /// A call that can be retried keeps it until its change is made. Stores `new` if the call has
-    /// no approval yet.
+    /// A call with an id keeps it until its change is made. Stores `new` if the call has no approval
+    /// yet.
     pub(crate) fn use_approval(&mut self, new: &Approval) -> Outcome {
         if let Some(rule) = &self.state.identities.approval_rule {
             self.check_made_at(Timestamp(
@@ -153,9 +152,10 @@ impl Tx<'_> {
             ));
         }
         // A requester can void its own requests, so those need a limit too.
-        let has_many = own().filter(is_void).count() >= APPROVALS_PER_PRINCIPAL_MAX;
-        let replaced =
-            Vec::from_iter(own().filter(|one| is_void(one) && (has_many || one.covers(new))));
+        // One that a call has used stays, to refuse that call's change.
+        let void = || own().filter(|one| is_void(one) && one.used_by.is_none());
+        let has_many = void().count() >= APPROVALS_PER_PRINCIPAL_MAX;
+        let replaced = Vec::from_iter(void().filter(|one| has_many || one.covers(new)));
         self.remove_approvals(|one| {
             open.binary_search_by(|open| open.id.cmp(&one.id)).is_err()
                 || replaced.iter().any(|it| it.id == one.id)
