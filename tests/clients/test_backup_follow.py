@@ -221,6 +221,22 @@ def test_a_part_reveals_old_disks_and_outlives_retention(binary, tmp_path):
         assert all(decrypts(app, blob) for blob in blobs) and report["HistoriesMerged"] == [kept]
 
 
+def test_a_job_that_lags_stores_no_second_branch_after_old_disks(binary, tmp_path):
+    with protected(binary, tmp_path) as site, site.job.following() as job:
+        site.until_stored()
+        with paused(job):
+            # The restart ends the job's call, so that it gets no more changes.
+            site.return_to(site.take_image())
+            image = site.take_image()
+            blobs = [site.encrypt(site.new_key())]
+            site.job("run")
+            site.return_to(image)
+            blobs += [site.encrypt(site.new_key()) for _ in range(5)]
+        site.until_stored()
+    with site.restored("--refuse-losses") as (_, app):
+        assert all(decrypts(app, blob) for blob in blobs)
+
+
 def test_a_job_confirms_nothing_into_a_store_that_has_lost_what_came_before(binary, tmp_path):
     with protected(binary, tmp_path) as site, site.job.following() as job:
         site.enable_rule()

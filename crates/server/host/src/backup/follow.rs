@@ -14,6 +14,7 @@ use keyward_terminal::output::{self, errln};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 use tokio::sync::{Notify, watch};
 
+use super::catalog::{Snapshot, StoreCatalog, Trust};
 use super::chain_ends::ChainEnds;
 use super::parts::StoredPart;
 use super::record::{confirm, message_of};
@@ -184,8 +185,9 @@ impl Follower {
                 }
                 // The Region may have started from disks that lack what the store has. A run finds that out.
                 let last = reached.standing().number();
-                if let Some(failed) = self.unstored.replace(last)
-                    && (last < failed || reached.lineage != self.reached.lineage)
+                let is_new_stretch = reached.lineage != self.reached.lineage;
+                if (is_new_stretch && self.is_behind(&store).await?)
+                    || self.unstored.replace(last).is_some_and(|it| last < it || is_new_stretch)
                 {
                     return Ok(());
                 }
@@ -208,6 +210,15 @@ impl Follower {
                 RealEnv.sleep(rest).await;
             }
         }
+    }
+
+    /// Returns whether the store has changes after `reached`, as it has if another job was faster.
+    async fn is_behind(&self, store: &Store) -> Result<bool, Failure> {
+        let (catalog, own) =
+            (StoreCatalog::read(store, Trust::Labels).await?, self.reached.standing());
+        let parts = catalog.last_parts().filter(|it| it.history == own.history);
+        let snapshots = catalog.order.of_history(&own.history).iter().map(Snapshot::number);
+        Ok(parts.map(|it| it.end.number).chain(snapshots).any(|number| number > own.number()))
     }
 
     /// Returns whether the store can still restore `reached`. `next` is a new part that continues it.

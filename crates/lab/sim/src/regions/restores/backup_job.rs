@@ -161,8 +161,9 @@ impl Job {
                 let (part, before) = (Part::parse(bytes).expect("a part"), reached.clone());
                 reached.advance(&part).expect("the next part");
                 let last = reached.standing().number();
-                if let Some(failed) = self.unstored.replace(last)
-                    && (last < failed || reached.lineage != before.lineage)
+                let is_new_stretch = reached.lineage != before.lineage;
+                if (is_new_stretch && self.store.lock().is_ahead_of(&before))
+                    || self.unstored.replace(last).is_some_and(|it| last < it || is_new_stretch)
                 {
                     return Ok(None);
                 }

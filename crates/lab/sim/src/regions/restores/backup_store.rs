@@ -84,6 +84,13 @@ impl BackupStore {
             && self.snapshots.iter().any(|(snapshot, _)| snapshot.history == header.history)
     }
 
+    /// Returns whether the store has changes of a header's history that come after it.
+    pub fn is_ahead_of(&self, header: &Header) -> bool {
+        let all = self.snapshots.iter().map(|it| &it.0).chain(self.parts.iter().map(Part::header));
+        let own = header.standing();
+        all.map(Header::standing).any(|it| it.history == own.history && it.number() > own.number())
+    }
+
     /// Returns the rows of a snapshot after its parts up to a time, and an HSM with none of the Region's
     /// roots in which their domain keys are open.
     pub fn open(
@@ -109,7 +116,13 @@ impl BackupStore {
         if !is_continued
             && parts.last().is_some_and(|last| last.header().position() != header.position())
         {
-            return Err("a part is missing, or is from another branch".into());
+            let numbers = Vec::from_iter(parts.iter().map(|it| it.header().standing().number()));
+            return Err(format!(
+                "a part is missing, or is from another branch: snapshot {snapshot} reaches change {} \
+                 with the parts up to {numbers:?}",
+                reached.number()
+            )
+            .into());
         }
         file.extend(&self.snapshots[snapshot].1);
         // Opening draws no random numbers, so the seed still decides everything.
