@@ -76,6 +76,22 @@ def test_a_clock_that_was_set_back_hides_no_lost_revocation_and_that_counts_once
         assert report["KeysKeptDisabled"] == report["RevocationsLost"] == [] and decrypts(app, blob)
 
 
+@pytest.mark.parametrize("kept_files", [0, 1])
+def test_a_trail_that_lacks_its_last_files_is_a_loss(binary, tmp_path, kept_files):
+    with protected(binary, tmp_path) as site:
+        key, _ = encrypt_with_new_key(site)
+        site.job("run")
+        trail = site.job.store / "audit/node-1"
+        earlier = set(trail.iterdir())
+        site(f"key disable {key}")
+        lost = site.job("run")["Snapshot"]
+    (site.job.store / "snapshots" / os.path.basename(lost)).unlink()
+    for file in set(trail.iterdir()) - (earlier if kept_files else set()):
+        file.unlink()
+    report = plan(site, "backup", "restore")
+    assert "ends before its record" in str(report["Warnings"]) and report["Verdict"].startswith("With losses")
+
+
 def test_a_restore_is_not_complete_without_each_store_of_the_region(binary, tmp_path):
     with protected(binary, tmp_path) as site, site.job.following():
         site.enable_rule()

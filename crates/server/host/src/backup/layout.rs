@@ -110,7 +110,7 @@ impl fmt::Display for TrailName {
 }
 
 impl TrailName {
-    fn parse(text: &str) -> Option<Self> {
+    pub fn parse(text: &str) -> Option<Self> {
         let numbers = text.strip_prefix("node-")?;
         let (node, part) = numbers.split_once('.').unwrap_or((numbers, "1"));
         let name = Self { node: node.parse().ok()?, part: part.parse().ok()? };

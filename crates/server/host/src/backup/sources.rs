@@ -1,7 +1,7 @@
 //! Finds all that stores have for a restore besides its base: the ends of their histories, and the last
 //! audit records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
@@ -9,7 +9,7 @@ use keyward_model::Timestamp;
 use keyward_node::{FetchedEnd, StoreContents, StoredEnd, StoredTrail, UnreadFile};
 use keyward_object_store::Store;
 use keyward_snapshot::Header;
-use keyward_state::{Place, sort_by_rank};
+use keyward_state::{Place, TrailEnd, sort_by_rank};
 use keyward_terminal::Failure;
 
 use super::catalog::{Snapshot, StoreCatalog, Trust};
@@ -89,14 +89,30 @@ impl StoreSource {
                 }
             })
         };
-        StoredTrail { node: name.node, directory, fetch: Box::new(fetch) }
+        let copied = self.last_copied(name);
+        StoredTrail { node: name.node, directory, copied, fetch: Box::new(fetch) }
+    }
+
+    /// Returns the last record that a trail has according to the manifest, unless retention has removed it.
+    fn last_copied(&self, name: TrailName) -> Option<TrailEnd> {
+        let heads = &self.contents.manifest.as_ref()?.trails.get(&name.to_string())?.heads;
+        let kept = heads.heads.iter().filter(|head| head.sequence >= heads.first);
+        let last = kept.max_by_key(|head| head.sequence)?;
+        Some(TrailEnd { node: name.node, sequence: last.sequence, hash: last.hash.0 })
+    }
+
+    /// Returns the trails that have files, or must have some.
+    fn trail_names(&self) -> BTreeSet<TrailName> {
+        let stored = self.contents.trails.iter().filter(|(_, files)| !files.is_empty());
+        let recorded = self.contents.manifest.iter().flat_map(|it| it.trails.keys());
+        let recorded = recorded.filter_map(|name| TrailName::parse(name));
+        let recorded = recorded.filter(|name| self.last_copied(*name).is_some());
+        stored.map(|(name, _)| *name).chain(recorded).collect()
     }
 
     async fn download_trail(&self, name: TrailName, from: u64, target: &Path) -> Vec<UnreadFile> {
         let Some(files) = self.contents.trails.get(&name) else { return Vec::new() };
-        let record =
-            self.contents.manifest.as_ref().and_then(|it| it.trails.get(&name.to_string()));
-        let copied = record.and_then(|it| it.heads.heads.iter().map(|head| head.sequence).max());
+        let copied = self.last_copied(name).map(|end| end.sequence);
         let start = files.range(..=from).next_back().map_or(0, |(first, _)| *first);
         let (mut needed, mut unread) = (files.range(start..).peekable(), Vec::new());
         while let Some((first, object)) = needed.next() {
@@ -195,8 +211,8 @@ pub async fn read(
             let place = Place { history: part.history, position: part.end, stretch: None };
             found.ends.push(unreadable(&part.name, vec![place], true, "its snapshot is missing"));
         }
-        let trails = source.contents.trails.iter().filter(|(_, files)| !files.is_empty());
-        found.trails.push(trails.map(|(name, _)| source.offer_trail(*name, &downloads)).collect());
+        let trails = source.trail_names().into_iter();
+        found.trails.push(trails.map(|name| source.offer_trail(name, &downloads)).collect());
     }
     Ok(found)
 }

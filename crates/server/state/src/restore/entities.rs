@@ -131,6 +131,7 @@ impl Tx<'_> {
                 if let Some(dependent) = self.state.entity(&entity.home, arn.as_str()).cloned() {
                     self.close_entity(&dependent, ended);
                     ended.changed_entities.insert(entity.arn.clone());
+                    ended.conflicting_entities.insert(entity.arn.clone());
                 }
             }
             // One sibling may have deleted a policy that another one has attached.

@@ -54,6 +54,8 @@ pub struct EndedAccess {
     pub changed_keys: BTreeSet<KeyId>,
     /// The ARNs of IAM entities that were changed or deleted later.
     pub changed_entities: BTreeSet<String>,
+    /// Those of them that may lack a restriction of another history.
+    pub conflicting_entities: BTreeSet<String>,
     /// The operators of earlier restores, which are disabled.
     pub operators: BTreeSet<PrincipalArn>,
     /// What has become of the keys in the sources.

@@ -19,6 +19,8 @@ pub struct StoredTrail {
     pub node: NodeId,
     /// Where its files are, or arrive.
     pub directory: PathBuf,
+    /// The last record that the store says it has.
+    pub copied: Option<TrailEnd>,
     /// Downloads the files from the one with this record on, and at least the last. Returns those that it
     /// cannot read.
     pub fetch: Box<dyn Fn(u64) -> LocalBoxFuture<'static, Vec<UnreadFile>>>,
@@ -112,10 +114,16 @@ impl Known<'_> {
                 break;
             }
         }
-        let unread = match unread {
+        let mut unread = match unread {
             Some(files) => files,
             None => (stored.fetch)(0).await,
         };
+        if let Some(end) = stored.copied.filter(|it| it.sequence > trail.known && unread.is_empty())
+            && !has_record(&stored.directory, end).await
+        {
+            let why = format!("the trail of node {node} ends before its record {}", end.sequence);
+            unread.push(UnreadFile { why, last: Some(end.sequence) });
+        }
         let may_hide = |file: &UnreadFile| {
             !self.backup.was_removed(node)
                 && !has_later

@@ -141,6 +141,11 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         "The recovery key was replaced or removed after the backup, so the Region now has none. Set \
          one: {HOW_TO_SET}"
     );
+    let conflicts = format!(
+        "Two histories have each changed {}, and only one version is restored. So the principals that \
+         depend on it are disabled. Repeat the restrictions of the other history before you enable them.",
+        Vec::from_iter(ended.conflicting_entities.iter().map(String::as_str)).join(", ")
+    );
     let can_operate = result.operators().any(|operator| {
         let mut certificates = operator.certificates.values();
         !operator.is_disabled() && certificates.any(|record| !record.revoked && !record.superseded)
@@ -150,6 +155,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let is_old = plan.changes.began > plan.backup.state.date().plus_days(TOMBSTONE_KEPT_DAYS - 1);
     let all = [
         (true, unknown.as_str()),
+        (!ended.conflicting_entities.is_empty(), conflicts.as_str()),
         (
             result.journal().is_required,
             "The backup rule is on. Until `keyward backup run --follow` runs for the restored Region, \
