@@ -69,17 +69,22 @@ impl<E: Env> LocalRegion for RegionLinks<E> {
     fn change(&self, command: Command) -> BoxFuture<'_, Result<(), KmsError>> {
         Box::pin(async move {
             let deadline = self.host.boot_now() + STEP_TIMEOUT;
-            let synchronized: Vec<KeyId> = match &command {
-                Command::MergeFeed { keys, .. } => keys.iter().map(|row| row.view.key).collect(),
-                _ => Vec::new(),
+            let (source, synchronized): (String, Vec<KeyId>) = match &command {
+                Command::MergeFeed { from, keys, .. } => {
+                    (from.to_string(), keys.iter().map(|row| row.view.key).collect())
+                }
+                _ => Default::default(),
             };
             let before = self.host.node.state();
             self.change_recorded(deadline, command).await?;
             let state = self.host.node.state();
             self.charge_for(&before, &state, &synchronized).await;
             for key in synchronized {
+                let change = if before.key(&key).is_some() { "changed" } else { "created" };
+                let details = [("region", source.as_str()), ("change", change)];
+                let details = details.map(|(name, text)| (name, keyward_audit::Value::Str(text)));
                 // The name of this event in AWS CloudTrail.
-                self.host.record_event("SynchronizeMultiRegionKey", &state, key, &[]);
+                self.host.record_event("SynchronizeMultiRegionKey", &state, key, &details);
             }
             Ok(())
         })
