@@ -231,6 +231,9 @@ pub async fn root(
             }
         }
         RootCommand::Admit { kinds, all: _ } => {
+            // Nobody should have to approve a misspelled kind.
+            keyward_state::RootKinds::new(&kinds)
+                .map_err(|error| Failure::new(error.message.to_string()))?;
             let client = connect.operator()?;
             client.call(v1::SetRootKindsRequest { kinds }).await?;
             print_roots(format, &roots(&client).await?);
