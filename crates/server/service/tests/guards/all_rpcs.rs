@@ -17,7 +17,8 @@ fn rpcs() -> impl Iterator<Item = &'static Rpc> {
 
 fn waiting(world: &World) -> Option<[(&'static str, String); 1]> {
     let state = world.kms.node().state();
-    state.approvals().keys().next().map(|id| [("ApprovalId", id.clone())])
+    let unused = state.approvals().values().find(|it| it.used_by.is_none());
+    unused.map(|it| [("ApprovalId", it.id.clone())])
 }
 
 /// Returns the outcome of each RPC. One that waits for `second` must then be served.

@@ -132,6 +132,6 @@ async fn an_approved_call_does_not_go_on_without_the_record_of_its_approval() {
     let error = create().await.unwrap_err();
     assert!(error.message.contains("audit trail") && !error.outcome_unknown, "{error}");
     let state = kms.node().state();
-    assert!(state.approvals().values().next().is_none(), "the approval was used");
+    assert!(state.approvals()[&id].used_by.is_some(), "the approval was used");
     assert!(state.entities_at("arn:aws:iam::111122223333:group/guarded").next().is_none());
 }

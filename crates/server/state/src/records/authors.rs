@@ -7,6 +7,7 @@ use keyward_model::{KeyId, NodeId, RegionVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::ids::CallId;
 use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
@@ -28,7 +29,7 @@ pub struct Author {
 impl Author {
     /// Returns the id under which a call that cannot be retried holds its approval.
     #[must_use]
-    pub fn call_id(&self) -> crate::CallId {
+    pub fn call_id(&self) -> CallId {
         std::array::from_fn(|index| self.id[index % self.id.len()])
     }
 }
