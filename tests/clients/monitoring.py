@@ -16,8 +16,8 @@ from support import ACCOUNT, ROOT, TIMEOUT_SECONDS, reserve_ports, run, wait_unt
 PROMETHEUS = ROOT / "deploy/prometheus"
 
 
-def get(url):
-    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=TIMEOUT_SECONDS) as response:
+def get(url, timeout=TIMEOUT_SECONDS):
+    with urllib.request.build_opener(urllib.request.ProxyHandler({})).open(url, timeout=timeout) as response:
         return response.read().decode()
 
 
@@ -26,10 +26,10 @@ class Node:
         self.directory = directory
         self.address = tomllib.loads((directory / "keyward.toml").read_text())["observe"].get("listen")
 
-    def page(self):
+    def page(self, timeout=TIMEOUT_SECONDS):
         """Returns the page of metrics. It is empty while the node is down."""
         try:
-            return get(f"http://{self.address}/metrics")
+            return get(f"http://{self.address}/metrics", timeout)
         except OSError:
             return ""
 
