@@ -111,7 +111,9 @@ def test_of_approved_changes_of_one_thing_that_run_at_once_only_one_is_made(site
         with ThreadPoolExecutor(len(values)) as pool:
             errors = list(pool.map(tag, [key] * len(values), values))
         assert errors.count("") == 1
-        assert all("is void because" in error for error in errors if error)
+        # A call whose approval is void before its use has asked again.
+        assert all("is void because" in error or "is pending" in error for error in errors if error)
+        assert changes(site, site.admin.asks(f"key tag {key} env=e"))["tag env"][0] == values[errors.index("")]
         for request in site.second("approval list")["Approvals"]:
             if request["Status"] == "Pending" and request["Parameters"].get("keyArn") == key:
                 site.second(f"approval deny {request['ApprovalId']}")

@@ -77,7 +77,7 @@ def test_a_clock_that_was_set_back_hides_no_lost_revocation_and_that_counts_once
 
 
 @pytest.mark.parametrize("kept_files", [0, 1])
-def test_a_trail_that_lacks_its_last_files_is_a_loss(binary, tmp_path, kept_files):
+def test_a_trail_that_lacks_its_last_files_is_reported(binary, tmp_path, kept_files):
     with protected(binary, tmp_path) as site:
         key, _ = encrypt_with_new_key(site)
         site.job("run")
@@ -89,7 +89,7 @@ def test_a_trail_that_lacks_its_last_files_is_a_loss(binary, tmp_path, kept_file
     for file in set(trail.iterdir()) - (earlier if kept_files else set()):
         file.unlink()
     report = plan(site, "backup", "restore")
-    assert "ends before its record" in str(report["Warnings"]) and report["Verdict"].startswith("With losses")
+    assert "ends before its record" in str(report["Warnings"]) and report["AuditChecked"].startswith("incomplete")
 
 
 def test_a_restore_is_not_complete_without_each_store_of_the_region(binary, tmp_path):
