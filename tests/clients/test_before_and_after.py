@@ -14,6 +14,7 @@ from test_all_calls import WithCertificate
 IAM = f"arn:aws:iam::{ACCOUNT}"
 GUARDED = "AssumeRole CreateGrant RevokeGrant UpdateAlias DisableKey TagResource PutRolePolicy SetQuota"
 GUARDED += " ApplyQuotaProfile RetireGrant ScheduleKeyDeletion AttachGroupPolicy UntagUser CreatePolicyVersion"
+GUARDED += " PutKeyPolicy UpdateAssumeRolePolicy"
 
 
 @pytest.fixture(scope="module")
@@ -160,8 +161,52 @@ def test_a_change_of_the_trust_policy_voids_the_requests_for_a_role(site):
     for request in requests:
         assert site.admin.arn in changes(site, request)["trust policy"][0]
         site.second(f"approval approve {request}")
-    site.admin("role set-trust worker -", stdin=trust(root(ACCOUNT)))
+    approved(site, site.admin, "role set-trust worker -", stdin=trust(root(ACCOUNT)))
     assert [status(site, it) for it in requests] == ["Void", "Void"]
+
+
+def key_policy(*named):
+    statements = [allow("kms:*") | {"Principal": {"AWS": arn}} for arn in [root(ACCOUNT), *named]]
+    return policy(*statements)
+
+
+def test_a_request_is_void_once_a_name_in_it_means_somebody_else(site):
+    key, named = site.admin("key create")["Arn"], f"{IAM}:user/named"
+    site.admin("user create named")
+    site.admin("role create trusting --trust -", stdin=trust(site.admin.arn))
+    requests = [
+        site.admin.asks(f"grant create {key} {named} Decrypt"),
+        site.admin.asks(f"key policy put {key} -", stdin=key_policy(named)),
+        site.admin.asks("role set-trust trusting -", stdin=trust(named)),
+    ]
+    for request in requests:
+        site.second(f"approval approve {request}")
+    site.admin("user create unnamed")
+    assert {status(site, it) for it in requests} == {"Approved"}
+    site.admin("user delete named")
+    site.admin("user create named")
+    assert {status(site, it) for it in requests} == {"Void"}
+    for request in requests:
+        assert "Void" in site.second.run(f"approval show {request}").stdout
+
+
+def test_a_grant_voids_a_new_key_policy_unless_its_grantee_had_that_access(site):
+    key = site.admin("key create")["Arn"]
+    approved(site, site.admin, f"grant create {key} {site.admin.arn} Decrypt")
+    request = site.admin.asks(f"key policy put {key} -", stdin=key_policy())
+    approved(site, site.admin, f"grant create {key} {site.admin.arn} Decrypt --name another")
+    assert status(site, request) == "Pending"
+    approved(site, site.admin, f"grant create {key} {site.admin.arn} Encrypt")
+    assert status(site, request) == "Void"
+
+
+def test_a_change_of_the_rule_voids_each_request(site):
+    key = site.admin("key create")["Arn"]
+    request = site.admin.asks(f"key disable {key}")
+    site.second(f"approval approve {request}")
+    approved(site, site, f"approval require {GUARDED} DeleteAlias")
+    assert status(site, request) == "Void"
+    assert "is void because the two-person rule has changed" in site.admin.fails(f"key disable {key}")
 
 
 def test_an_operators_request_shows_the_present_setting(site):

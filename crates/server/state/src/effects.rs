@@ -4,6 +4,7 @@
 mod identities;
 mod keys;
 mod operations;
+mod parties;
 mod region;
 
 use std::borrow::Cow;

@@ -25,6 +25,12 @@ pub enum VoidCause {
     Outdated,
     /// Its approver's word no longer counts.
     ApproverRevoked,
+    /// The two-person rule was replaced, and may have other approvers.
+    RuleChanged,
+    /// A change that no backup has may have used or denied it.
+    Restored,
+    /// Nobody knows how long it has lasted.
+    TimeReturned,
 }
 
 impl VoidCause {
@@ -34,6 +40,9 @@ impl VoidCause {
         match self {
             Self::Outdated => "something that its review shows has changed",
             Self::ApproverRevoked => "its approver was disabled, or has lost a certificate",
+            Self::RuleChanged => "the two-person rule has changed",
+            Self::Restored => "the Region has returned to an older state",
+            Self::TimeReturned => "Region time was set back",
         }
     }
 }

@@ -39,13 +39,17 @@ impl Tx<'_> {
     pub(crate) fn void_outdated_approvals(&mut self, before: &State) {
         let after = self.state.clone();
         // Finding those whom a policy concerns reads all entities of an account.
-        let [was, is] = [before, &after].map(|it| it.identities.entities().get(&it.region_id()));
-        let has_other_entities = was.zip(is).is_none_or(|(was, is)| !was.rows.ptr_eq(&is.rows));
+        let (was, is) = (before.identities.entities(), after.identities.entities());
+        let has_other_entities =
+            is.iter().any(|(home, is)| was.get(home).is_none_or(|was| !was.rows.ptr_eq(&is.rows)));
         self.void_approvals(VoidCause::Outdated, |one| {
             let asked = one.asked();
             before.effects(&asked) != after.effects(&asked)
                 || !has_same_policies([before, &after], one)
-                || (has_other_entities && before.concerned_by(&asked) != after.concerned_by(&asked))
+                || (has_other_entities
+                    && (before.concerned_by(&asked) != after.concerned_by(&asked)
+                        || before.named_by(&asked) != after.named_by(&asked)))
+                || before.has_other_grantees(&after, &asked)
         });
     }
 }

@@ -11,7 +11,7 @@ use crate::command::Command;
 use crate::command::envelope::Envelope;
 use crate::identities::break_glass::Openers;
 use crate::identities::session::Session;
-use crate::outcome::{DONE, Outcome};
+use crate::outcome::{DONE, Outcome, VoidCause};
 use crate::tx::Tx;
 
 impl Tx<'_> {
@@ -70,7 +70,7 @@ impl Tx<'_> {
 
     /// Ends what may now last too long, and does not say when it began.
     fn end_requests(&mut self) {
-        self.remove_approvals(|_| true);
+        self.end_approvals(VoidCause::TimeReturned);
         self.remove_invitations(|one| one.used_by_address.is_none());
         for (account, seal) in Arc::clone(self.state.break_glass()).iter() {
             let mut seal = seal.clone();

@@ -20,8 +20,7 @@ impl Tx<'_> {
             }
         }
         self.put_approval_rule(rule);
-        // The new rule may have other approvers.
-        self.remove_approvals(|_| true);
+        self.end_approvals(crate::outcome::VoidCause::RuleChanged);
         DONE
     }
 

@@ -126,6 +126,11 @@ impl State {
         self.keys.grants.sets.get(key).map(|(_, set)| set)
     }
 
+    /// Returns whether no grant was written between this state and a later one.
+    pub(crate) fn has_grants_of(&self, later: &Self) -> bool {
+        self.keys.grants.rows.ptr_eq(&later.keys.grants.rows)
+    }
+
     /// Returns the grants of a key by id, beginning after `after`.
     pub fn grants_of(
         &self,

@@ -125,8 +125,8 @@ impl Tx<'_> {
                 self.end_access_key(&key);
             }
         }
-        ended.approvals = self.state.approvals().len();
-        self.remove_approvals(|_| true);
+        ended.approvals = self.state.approvals().values().filter(|it| it.status.is_live()).count();
+        self.end_approvals(crate::outcome::VoidCause::Restored);
         // The row stays as a used seal, because it protects the role.
         let seals = Arc::clone(self.state.break_glass());
         for (account, seal) in seals.iter().filter(|(_, seal)| seal.opening.is_none()) {

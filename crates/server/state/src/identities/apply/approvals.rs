@@ -53,6 +53,24 @@ impl Tx<'_> {
         self.remove_approvals(is_given);
     }
 
+    /// Ends all requests. They are listed as void for as long as the rule keeps a request.
+    pub(crate) fn end_approvals(&mut self, cause: VoidCause) {
+        let rule = self.state.approval_rule().as_deref();
+        let seconds = rule.map(|rule| i64::from(rule.valid_seconds));
+        let Some(seconds) =
+            seconds.filter(|_| self.state.version() >= RegionVersion::VOID_REQUESTS)
+        else {
+            return self.remove_approvals(|_| true);
+        };
+        let latest = Timestamp(self.date().0 + seconds * 1000);
+        for one in Arc::clone(&self.state.identities.approvals).values() {
+            let status =
+                if one.status.is_live() { ApprovalStatus::Void(cause) } else { one.status.clone() };
+            let expires = one.expires.min(latest);
+            self.put_approval(Approval { status, expires, ..Approval::clone(one) });
+        }
+    }
+
     pub(crate) fn void_approvals(&mut self, cause: VoidCause, matches: impl Fn(&Approval) -> bool) {
         let (all, now) = (Arc::clone(&self.state.identities.approvals), self.date());
         let is_open = |one: &Approval| one.status.is_live() && now < one.expires;
