@@ -307,18 +307,30 @@ def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):
         for auditor in auditors.values():
             wait_until(lambda it=auditor: re.search(r"entityArn[^,]*storage", str(events(it, "SynchronizeIdentity"))))
 
+        other.multi_region_key(site)
+        first = wait_until(lambda: events(auditors[ACCOUNT], "SynchronizeMultiRegionKey"))[0]["serviceEventDetails"]
+        assert (first["region"], first["change"]) == (OTHER_REGION, "created")
+        assert events(auditors[OTHER_ACCOUNT], "SynchronizeMultiRegionKey") == []
+
         site(f"quota set --account {OTHER_ACCOUNT} --limit 100000/day")
         [event] = events(auditors[OTHER_ACCOUNT], "SetQuota")
         assert "100000" in str(event["requestParameters"]) and events(auditors[ACCOUNT], "SetQuota") == []
         # Without a service, no record can have a name that Keyward does not know.
         by_api = Caller(WithCertificate(site, f"auditor-{ACCOUNT}"))
         assert "has no event" in by_api("keyward", "LookupEvents", {"EventName": "SetQouta"})
+        assert "has no event" in by_api("keyward", "LookupEvents", {"EventName": "iam:SetQuota"})
+        assert "SynchronizeIdentity" in by_api("keyward", "LookupEvents", {"EventName": "keyward:SynchronizeIdentity"})
 
 
 def test_a_filter_that_was_not_understood_is_an_error_everywhere(world):
     admin, operator = world.people["admin"], world.site
-    for principal in [f"{IAM}:user/*", f"{IAM}:group/team"]:
+    for principal in [f"{IAM}:user/*", f"{IAM}:group/team", f"{IAM}:usr/dev", f"{IAM}:user/", f"{IAM}:root"]:
         assert "is no principal" in admin.fails(f"audit events --principal {principal}", status=2)
+    for command, person in [("audit events", admin), ("audit query", operator)]:
+        for name in ["iam:Encrypt", "kms:CreateUser", "sts:RotateKey", "kms:Decrpyt"]:
+            assert "has no event" in person.fails(f"{command} --event {name}", status=2)
+        assert "--limit" in person.fails(f"{command} --limit 0", status=2)
+    assert operator.run("audit query --event KMS:TagResource").stdout
     elsewhere = world.local.replace(ACCOUNT, OTHER_ACCOUNT)
     assert operator.run(f"audit query --event TagResource --key-id {world.local}").stdout
     assert not operator.run(f"audit query --event TagResource --key-id {elsewhere}").stdout

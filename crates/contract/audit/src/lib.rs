@@ -84,6 +84,7 @@ pub use elements::ResponseElements;
 pub use error::{AuditError, Damage, ReadError};
 pub use files::{FileVersion, Files, MappedFile, RealFiles, SegmentFile};
 pub use json::{Pair, Value};
+pub use names::event_name;
 pub use page::RecordPage;
 pub use read::{
     CallOutcome, Filter, Order, TrailEntry, TrailFollower, TrailReader, event_time, follow, read,

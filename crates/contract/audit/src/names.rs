@@ -24,6 +24,31 @@ pub(crate) fn is_event(name: &str) -> bool {
     calls.chain(renamed).chain(OWN_EVENTS.split(' ')).any(|known| known.eq_ignore_ascii_case(name))
 }
 
+/// Splits off the prefix with which policies name one of Keyward's own services.
+fn split_own_service(name: &str) -> Option<(&'static str, &str)> {
+    let (service, name) = name.split_once(':')?;
+    let mut own = ["kms", "iam", "sts", "keyward"].into_iter();
+    Some((own.find(|own| own.eq_ignore_ascii_case(service))?, name))
+}
+
+/// Returns an operation's name in records. Policies name it with its service. An operation with another
+/// service than its own keeps that, and so fails [`Filter::check`].
+#[must_use]
+pub fn event_name(operation: &str) -> &str {
+    let Some((service, name)) = split_own_service(operation) else { return operation };
+    let of_rpcs = RPCS
+        .iter()
+        .map(|rpc| (if rpc.service == "KeyService" { "kms" } else { "keyward" }, rpc.name));
+    let of_actions = ACTIONS.iter().map(|action| (action.service(), action.name()));
+    let mut calls =
+        of_rpcs.chain(of_actions).filter(|it| it.1.eq_ignore_ascii_case(name)).peekable();
+    let is_own = match calls.peek() {
+        Some(_) => calls.any(|it| it.0 == service),
+        None => matches!(service, "kms" | "keyward") && is_event(name),
+    };
+    if is_own { name } else { operation }
+}
+
 fn is_error(name: &str) -> bool {
     let names = ErrorCode::ALL.into_iter().flat_map(|code| {
         let error = KmsError::new(code, "");
@@ -37,16 +62,26 @@ impl Filter {
     /// Fails for a criterion that no record can match.
     pub fn check(&self) -> Result<(), KmsError> {
         let is_arn = |text: &str| {
-            let (resource, name) = (text.splitn(6, ':').last(), text.rsplit('/').next());
-            text.starts_with("arn:")
-                && account_in(text).is_some()
-                && resource
-                    .is_some_and(|it| !it.starts_with("group/") && !it.starts_with("policy/"))
-                && name.is_some_and(|it| !it.contains(['*', '?']))
+            let parts = Vec::from_iter(text.splitn(6, ':'));
+            let ["arn", _, service, "", _, resource] = parts[..] else { return false };
+            let Some((kind, path)) = resource.split_once('/') else { return false };
+            matches!(
+                (service, kind),
+                ("iam", "user" | "role" | "service") | ("sts", "assumed-role")
+            ) && account_in(text).is_some()
+                && path
+                    .rsplit('/')
+                    .next()
+                    .is_some_and(|it| !it.is_empty() && !it.contains(['*', '?']))
         };
         if let Some(text) = self.principal.as_deref().filter(|text| !is_arn(text)) {
             return Err(KmsError::validation(format!(
                 "'{text:.200}' is no principal: pass a whole ARN, such as arn:aws:iam::111122223333:user/dev"
+            )));
+        }
+        if let Some((service, name)) = self.name.as_deref().and_then(split_own_service) {
+            return Err(KmsError::validation(format!(
+                "Keyward has no event '{name:.80}' in {service}: correct the name, or pass it without a service"
             )));
         }
         if [&self.token.issuer, &self.token.subject].iter().any(|it| it.as_deref() == Some("")) {

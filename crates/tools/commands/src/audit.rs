@@ -35,6 +35,7 @@ use crate::access::{Request, parse_issuer};
 use crate::keys::by_alias::{is_alias, resolve};
 use crate::usage::parse_time;
 
+pub use keyward_audit::event_name;
 pub use verify::{NodeResult, not_verified, uncommitted};
 
 /// The interval between checks for new records.
@@ -166,18 +167,6 @@ pub struct RecordFilter {
 /// Reads a date, or a time of RFC 3339.
 pub fn parse_date_or_time(text: &str) -> Result<Timestamp, &'static str> {
     parse_time(text)
-}
-
-/// Returns an operation's name in records. Policies name it with its service.
-pub fn event_name(operation: &str) -> &str {
-    match operation.split_once(':') {
-        Some((service, name))
-            if matches!(&*service.to_lowercase(), "kms" | "iam" | "sts" | "keyward") =>
-        {
-            name
-        }
-        _ => operation,
-    }
 }
 
 /// Returns a record's operation and its resource. For a service's request, they are the service's.

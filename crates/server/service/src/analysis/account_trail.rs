@@ -4,7 +4,7 @@
 use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{EventPage, TrailStep};
-use keyward_audit::{Filter, Order, TokenFilter};
+use keyward_audit::{Filter, Order, TokenFilter, event_name};
 use keyward_env::Env;
 use keyward_model::{EntityKind, ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_state::RegionVersion;
@@ -22,7 +22,8 @@ impl<E: Env> Analyses<E> {
         ctx: &ActionContext<'_>,
         trails: &Trails<E>,
     ) -> Result<ActionResponse, KmsError> {
-        let filter = ctx.event_filter()?;
+        let mut filter = ctx.event_filter()?;
+        filter.name = filter.name.as_deref().map(|name| event_name(name).to_owned());
         filter.check()?;
         filter.require(ctx.state.version())?;
         let period = (filter.since, filter.until);

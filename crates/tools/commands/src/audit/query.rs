@@ -27,7 +27,7 @@ pub struct QueryArgs {
     range: TimeRange,
     /// Maximum number of records
     #[arg(long, value_name = "RECORDS")]
-    limit: Option<usize>,
+    limit: Option<std::num::NonZeroUsize>,
     /// Print the newest records first
     #[arg(long)]
     newest: bool,
@@ -87,7 +87,7 @@ pub async fn query(
     let order = if args.newest { Order::NewestFirst } else { Order::OldestFirst };
     let printer = args.matching.printer(connect.output);
     let filter = args.range.restrict(Filter {
-        limit: args.limit,
+        limit: args.limit.map(usize::from),
         order,
         ..args.matching.filter(connect).await?
     })?;
