@@ -308,8 +308,8 @@ def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):
             wait_until(lambda it=auditor: re.search(r"entityArn[^,]*storage", str(events(it, "SynchronizeIdentity"))))
 
         other.multi_region_key(site)
-        first = wait_until(lambda: events(auditors[ACCOUNT], "SynchronizeMultiRegionKey"))[0]["serviceEventDetails"]
-        assert (first["region"], first["change"]) == (OTHER_REGION, "created")
+        first = wait_until(lambda: events(auditors[ACCOUNT], "SynchronizeMultiRegionKey"))[0]
+        assert first["additionalEventData"]["keyward"]["synchronized"] == {"region": OTHER_REGION, "change": "created"}
         assert events(auditors[OTHER_ACCOUNT], "SynchronizeMultiRegionKey") == []
 
         site(f"quota set --account {OTHER_ACCOUNT} --limit 100000/day")

@@ -170,7 +170,8 @@ fn service_event(event: &mut Json) {
     }
     if name == "SynchronizeMultiRegionKey" {
         event["eventType"] = "AwsApiCall".into();
-        take(event, "serviceEventDetails");
+        let details = take(event, "serviceEventDetails");
+        set_aside(event, "synchronized", details.filter(|it| it.get("region").is_some()));
     } else {
         event["serviceEventDetails"]["keyId"] = id.into();
     }

@@ -58,6 +58,7 @@ const MEMBERS: &[(&str, &[Reader])] = &[
     ("additionalEventData/keyward/waitsForApproval", ALL),
     ("additionalEventData/keyward/certificateSerial", &[Main]),
     ("additionalEventData/keyward/replaced", &[Main]),
+    ("additionalEventData/keyward/synchronized", &[Main]),
 ];
 
 /// Further members that the accounts see which an event of this name affects.
