@@ -29,6 +29,22 @@ def test_a_history_whose_clock_was_ahead_neither_becomes_the_base_nor_revokes_an
         assert "Only its time" not in str(report["Warnings"])
 
 
+def test_a_restore_names_the_entities_that_two_histories_have_each_restricted(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site("user create torn")
+        for name in ["KeywardKeyUser", "KeywardAuditor"]:
+            site(f"policy attach {name} user/torn")
+        site(f"snapshot save {tmp_path}/early")
+        site("policy detach KeywardKeyUser user/torn")
+        site.job("run")
+        site.restore(tmp_path / "early")
+        site("policy detach KeywardAuditor user/torn")
+        site.job("run")
+    restored = plan(site, "backup", "restore")
+    assert any(f"Two histories have each changed {IAM}:user/torn," in it for it in restored["Warnings"])
+    assert f"{IAM}:user/torn" in restored["PrincipalsDisabledLater"]
+
+
 def test_two_stores_are_restored_together_in_either_order(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         site(f"snapshot save {tmp_path}/early")
