@@ -152,7 +152,7 @@ async fn find(actions: &Actions, id: &str) -> Result<OpenRequest, Failure> {
     let approval = all.iter().find(|one| one.approval_id == id).ok_or_else(|| {
         Failure::new(format!("you can see no request {id}"))
             .with_exit(Exit::Rejected)
-            .next("see `keyward approval list`. A request ends when it is used or expires, or when the rule changes. Only operators see those of operators and of other accounts")
+            .next("see `keyward approval list`. A request ends when it is used or expires, or when the rule is turned off. Only operators see those of operators and of other accounts")
     })?;
     Ok(approval.clone())
 }
@@ -160,7 +160,7 @@ async fn find(actions: &Actions, id: &str) -> Result<OpenRequest, Failure> {
 async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), Failure> {
     let approval = &find(actions, id).await?;
     let (mut of_policy, mut of_other) = (None, None);
-    match new_key_policy(approval) {
+    match new_key_policy(approval).filter(|_| approval.void_because.is_none()) {
         Some((key, policy)) => {
             of_policy = Some(policy_review::fetch(connect, actions, approval, key, policy).await)
         }
