@@ -143,8 +143,7 @@ class Site:
 
     def paste(self, title):
         """Runs a section of the repairs in an ordinary shell, which goes on after an error."""
-        sections = commands(REPAIRS)
-        return self.machines[FIRST].shell(f"set +eu +o pipefail\n{sections['Replace lost machines']}{sections[title]}")
+        return self.machines[FIRST].shell(f"set +eu +o pipefail\n{commands(REPAIRS)[title]}")
 
     def repair(self, title):
         result = self.paste(title)
@@ -201,20 +200,24 @@ def site(binary, module_directory):
     shutil.rmtree(packages)
 
 
+def steps():
+    found = {int(title[0]): script for title, script in commands(PAGE).items() if title[0].isdigit()}
+    assert list(found) == [1, 2, 3, 4, 5, 6] and all(found.values())
+    return found
+
+
 @pytest.fixture(scope="module")
 def printed(site):
     """Runs all steps in one shell, which ends at the first error. Returns the output of each step."""
-    steps = {int(title[0]): script for title, script in commands(PAGE).items() if title[0].isdigit()}
-    assert list(steps) == [1, 2, 3, 4, 5, 6, 7] and all(steps.values())
-    output = site.machines[FIRST].run(f"echo '{NEXT_STEP}'\n".join(steps.values()))
-    return dict(zip(steps, output.split(NEXT_STEP), strict=True))
+    output = site.machines[FIRST].run(f"echo '{NEXT_STEP}'\n".join(steps().values()))
+    return dict(zip(steps(), output.split(NEXT_STEP), strict=True))
 
 
 @pytest.fixture(scope="module")
 def application(site, printed):
-    """The variables of step 7, and none of the developer's."""
+    """The variables of step 6, and none of the developer's."""
     site.wait_for_balancer()
-    access_key = dict(re.findall(r"^(AccessKeyId|SecretAccessKey)\s+(\S+)", printed[7], re.MULTILINE))
+    access_key = dict(re.findall(r"^(AccessKeyId|SecretAccessKey)\s+(\S+)", printed[6], re.MULTILINE))
     return {
         "PATH": os.environ["PATH"],
         "AWS_CONFIG_FILE": os.devnull,
@@ -261,24 +264,45 @@ def findings(diagnosis):
     return re.findall(r"^(warning|problem|unknown) +(\S+)", diagnosis, re.MULTILINE)
 
 
-def test_the_nodes_start_at_boot_and_have_neither_peers_nor_private_keys_of_others(site, printed):
-    assert printed[4].split("Region eu-west-1")[-1].count(" voter ") == 3
+def test_each_task_takes_few_commands():
+    def count(script):
+        return len(re.sub(r"(?s)<<'END'.*?END", "", script).splitlines())
+
+    assert sum(count(script) for number, script in steps().items() if number < 6) <= 10
+    repairs = commands(REPAIRS)
+    assert count(repairs["One node is lost"]) <= 3 and count(repairs["All nodes are lost"]) <= 6
+
+
+def test_the_nodes_start_at_boot_and_have_no_private_keys_of_others(site, printed):
+    assert len(site.members()) == 3
     for name in NODES:
         node = site.machines[name]
         assert node.run("systemctl is-enabled keyward") == "enabled"
-        assert "peers" not in node.run("cat /etc/keyward/keyward.toml")
         assert node.run("cd /etc/keyward; echo *.key") == "node.key root.key"
 
 
-def test_the_backup_is_scheduled_whole_and_opens_with_the_recovery_key(site, printed):
+def test_the_backup_is_continuous_whole_and_opens_with_the_recovery_key(site, printed):
     assert site.operator("systemctl is-active keyward-backup-follow") == "active"
-    assert re.findall(r"^node-(\d) +\d +intact", printed[5], re.MULTILINE) == ["1", "2", "3"]
-    assert re.search(r"^OpenedWith +recovery key", printed[5], re.MULTILINE)
-    assert re.search(r"^Restores +true", printed[5], re.MULTILINE)
+    assert re.search(r"^RuleEnabled +true", site.operator("keyward backup status"), re.MULTILINE)
+    verified = site.operator("keyward backup verify --from /var/backups/keyward/eu-west-1")
+    assert re.findall(r"^node-(\d) +\d +intact", verified, re.MULTILINE) == ["1", "2", "3"]
+    assert re.search(r"^Passed +true", printed[5], re.MULTILINE)
 
 
 def test_diagnose_warns_only_of_the_single_operator(printed):
-    assert findings(printed[6]) == [("warning", "operators")]
+    assert findings(printed[5]) == [("warning", "operators")]
+
+
+def test_the_page_can_be_pasted_again_and_restarts_nothing(site, printed):
+    def processes():
+        units = "haproxy prometheus keyward-backup-follow keyward"
+        return [it.run(f"systemctl show --property MainPID {units}") for it in site.machines.values()]
+
+    before = site.members(), processes()
+    for _ in range(2):
+        output = site.machines[FIRST].run("".join(steps()[number] for number in [1, 2, 3, 4, 5]))
+        assert (site.members(), processes()) == before
+    assert output.count("is up to date") == 4
 
 
 def test_prometheus_has_three_targets_and_no_false_alert(site, printed):
@@ -363,7 +387,7 @@ def test_the_backup_and_the_recovery_key_replace_all_nodes(site, aws, tmp_path):
         site.replace(*NODES)
         site.repair("All nodes are lost")
         assert all(decrypts() for decrypts in checks)
-        site.operator("keyward diagnose; test -s region/new-operator/operator.key")
+        site.operator("keyward diagnose; keyward backup verify --from /var/backups/keyward/eu-west-1")
         assert site.private_keys_on_first_node() == ""
 
 
@@ -387,9 +411,21 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
     assert result.returncode != 0, result.stdout + result.stderr
     assert backups() == before
     assert site.private_keys_on_first_node() == ""
-    # The dry run has failed before any machine got the package.
     for name in NODES:
-        site.machines[name].run("test ! -e /etc/keyward -a ! -e /lib/systemd/system/keyward.service")
+        site.machines[name].run("test ! -e /var/lib/keyward/state")
 
     site.repair("All nodes are lost")
     assert decrypts()
+
+
+def test_a_lost_front_is_replaced(site, aws, tmp_path):
+    front = site.machines[FIRST]
+    site.operator("systemctl stop keyward-backup-follow")
+    kept = ["root/region", "root/.ssh", "var/backups/keyward"]
+    run("tar", "-cf", tmp_path / "kept.tar", "-C", front.root, *kept)
+    bundle = front.root
+    site.replace(FIRST)
+    run("tar", "-xf", tmp_path / "kept.tar", "-C", site.machines[FIRST].root)
+    bundle.symlink_to(site.machines[FIRST].root)
+    site.repair("The front is lost")
+    assert encrypt_with_new_key(aws, tmp_path / "blob")()

@@ -54,6 +54,14 @@ tls = {{ certificate = "node.pem", private_key = "node.key", authority = "ca.pem
 root = {{ provider = "file", path = "root.key" }}
 bootstrap = {{ peers = ["{address}"], secret_file = "bootstrap.secret", operator_key = "operator.pub" }}
 """
+DESCRIPTION = """
+region = "{region}"
+nodes = ["127.0.0.1"]
+prometheus = false
+root.provider = "file"
+backup.store = "/var/backups/keyward/store"
+settings = {{ node = {{ listen = "127.0.0.1:{port}", data = "data" }}, aws.listen = "", observe.listen = "" }}
+"""
 
 
 def policy(**statement: object) -> str:
@@ -453,6 +461,7 @@ def node(k: Shell, name: str) -> Iterator[None]:
 
 def cluster(k: Shell) -> None:
     bootstrap(k)
+    setup(k)
 
     def status() -> list[dict]:
         return json.loads(k.run("cluster status --output json").stdout or "{}").get("Nodes", [])
@@ -507,6 +516,21 @@ def bootstrap(k: Shell) -> None:
         with node(k, "three"):
             files = "--secret-file three/bootstrap.secret --key three/operator.key --out claimed"
             k(f"cluster claim --endpoint {address} {files}")
+
+
+def setup(k: Shell) -> None:
+    (k.directory / "described").mkdir()
+    with reserve_ports() as ports:
+        port = ports.getsockname()[1] + 1
+        k.write("described/region.toml", DESCRIPTION.format(region=REGION, port=port))
+        k("setup kits described")
+        k("setup install described/kits/127.0.0.1.kit --into machine")
+        k("setup install described/kits/front.kit --into front")
+        with node(k, "machine/etc/keyward"):
+            k("setup found described")
+            env = dict(re.findall(r"(\w+)=(\S+)", (k.directory / "described/env").read_text()))
+            k("setup describe", **env)
+            k("setup describe --out again", **env)
 
 
 def roots(k: Shell) -> None:

@@ -26,7 +26,7 @@ mod rehearse;
 pub(crate) mod restore;
 mod retention;
 mod rule;
-mod run;
+pub(crate) mod run;
 mod signed_heads;
 mod snapshots;
 mod sources;
@@ -82,6 +82,7 @@ The exit status is 0 only if no material failed, and at least one passed if the 
   keyward backup restore --from /mnt/backups/eu-west-1 --recovery-key recovery.key --address kms-1:7100 \\
       --at 2026-11-25T12:00:00Z --undo KEY --dry-run
   keyward backup restore --from /mnt/backups/eu-west-1 --from /var/lib/keyward.lost      on a lost node's machine
+  keyward backup restore --from eu-west-1 --recovery-key - --kit kms-1.example.com.kit < recovery.key
 
 Compare the time in the first line with when the Region last worked: nothing else shows that a store lacks its end.")]
     Restore(Box<restore::RestoreFromStore>),

@@ -19,6 +19,7 @@ mod kubernetes_plugin;
 mod local_node;
 mod root_probe;
 mod roots;
+mod setup;
 mod shares;
 mod snapshot;
 
@@ -41,6 +42,7 @@ pub use cluster::ClusterCommand;
 pub use kubernetes_plugin::KubernetesPluginArgs;
 use local_node::ThisMachine;
 pub use roots::RootCommand;
+pub use setup::SetupCommand;
 pub use snapshot::SnapshotCommand;
 
 /// A command.
@@ -80,6 +82,9 @@ pub enum Command {
     /// Limit the calls of accounts, principals and key stores (operators only)
     #[command(subcommand)]
     Quota(QuotaCommand),
+    /// Set up a Region and replace its machines, from one description
+    #[command(subcommand)]
+    Setup(SetupCommand),
     /// Manage the nodes of a Region. For operators, but `init`, `join`, `readdress`, `recover` and
     /// `recover-operator` are for root on the host
     #[command(subcommand)]
@@ -133,7 +138,7 @@ impl Command {
             Self::AccessKey(_) => "keyward access-key list, keyward principal list",
             Self::Authority(_) => "keyward authority list",
             Self::Quota(_) => "keyward quota list",
-            Self::Cluster(_) => "keyward cluster status",
+            Self::Cluster(_) | Self::Setup(_) => "keyward cluster status",
             Self::Region(_) => "keyward region status, keyward region report",
             Self::Fault(_) => "keyward fault list, keyward key list",
             Self::Hsm(_) => "keyward hsm list",
@@ -183,6 +188,7 @@ impl Command {
                 authorities::authority(&connect.operator()?, format, command).await
             }
             Self::Quota(command) => quotas::quota(connect, format, command).await,
+            Self::Setup(command) => Box::pin(setup::setup(connect, command)).await,
             Self::Cluster(command) => cluster::cluster(connect, format, command).await,
             Self::Region(command) => regions::region(&connect.operator()?, format, command).await,
             Self::Root(command) => roots::root(connect, format, command).await,

@@ -368,22 +368,19 @@ impl TimerProfile {
 
 impl Config {
     fn resolve_paths(&mut self, directory: &Path) {
-        let resolve = |path: &mut PathBuf| {
-            if path.is_relative() {
-                *path = directory.join(&*path);
-            }
-        };
-        resolve(&mut self.node.data);
-        resolve(&mut self.tls.certificate);
-        resolve(&mut self.tls.private_key);
-        resolve(&mut self.tls.authority);
-        self.aws.certificate.iter_mut().chain(&mut self.aws.private_key).for_each(resolve);
-        if let Some(path) = &mut self.audit.directory {
-            resolve(path);
-        }
-        self.root.paths().into_iter().for_each(resolve);
-        self.key_stores.paths().for_each(resolve);
-        self.bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).for_each(resolve);
+        self.change_paths(&|path| *path = directory.join(&*path));
+    }
+
+    fn change_paths(&mut self, change: &dyn Fn(&mut PathBuf)) {
+        change(&mut self.node.data);
+        change(&mut self.tls.certificate);
+        change(&mut self.tls.private_key);
+        change(&mut self.tls.authority);
+        self.aws.certificate.iter_mut().chain(&mut self.aws.private_key).for_each(change);
+        self.audit.directory.iter_mut().for_each(change);
+        self.root.paths().into_iter().for_each(change);
+        self.key_stores.paths().for_each(change);
+        self.bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).for_each(change);
     }
 
     fn validate(&self) -> Result<(), String> {

@@ -58,7 +58,9 @@ mod targets;
 mod usage_metrics;
 mod watch;
 
-pub use bootstrap::{BootstrapSection, ClaimArgs, PrepareArgs, claim, prepare};
+pub use bootstrap::{
+    BootstrapSection, ClaimArgs, PrepareArgs, claim, prepare, prepare_files, quoted, release,
+};
 pub use config::{AllowedAddress, WebIdentitySection, node_variables};
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,
@@ -80,7 +82,9 @@ pub use resume::{ResumeArgs, resume};
 pub use roots::{AwsKmsOptions, TpmOptions, record_of_roots};
 pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
 pub use server::{RunMode, check, run, run_for_development};
-pub use setup::{InitArgs, JoinArgs, NodeArgs, init, invite, join};
+pub use setup::{
+    InitArgs, JoinArgs, NodeArgs, check_invitation, init, invite, join, new_invitation,
+};
 pub use snapshot::{
     FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, StoredTrail,
     UnreadFile, data_directory, restore, snapshot_newest_directory,

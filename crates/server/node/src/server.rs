@@ -340,8 +340,14 @@ async fn run_node(
     check_region(&config, state.region.as_ref().map(|facts| &facts.region))?;
     drop(state);
     let audit = open_trail(&config, id).await?;
-    let kms = Kms::new(node, hsm, roots, audit, mode == RunMode::Serve);
+    let kms = Kms::new(node, hsm, Arc::clone(&roots) as _, audit, mode == RunMode::Serve);
     let (latest, reloaded) = tokio::sync::watch::channel(config.clone());
+    let present = reloaded.clone();
+    kms.set_settings(Box::new(move || {
+        let config = present.borrow().clone();
+        let config = Config { root: roots.for_successor().unwrap_or(config.root), ..config };
+        config.to_table().map(|table| table.to_string()).unwrap_or_default()
+    }));
     if is_rehearsal {
         tracing::warn!("this node is a rehearsal: it contacts no Region, key store or issuer");
         kms.cluster.admit_rehearsal();

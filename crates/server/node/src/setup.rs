@@ -26,7 +26,7 @@ use keyward_terminal::Failure;
 pub use self::config_file::NodeArgs;
 pub(crate) use self::config_file::{configure, planned_config};
 pub use self::init::{InitArgs, init};
-pub use self::invitation::invite;
+pub use self::invitation::{check_invitation, invite, new_invitation};
 pub use self::join::{JoinArgs, join};
 use crate::config::Config;
 

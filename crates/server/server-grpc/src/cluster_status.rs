@@ -8,6 +8,7 @@ use keyward_service::{ClusterStatus, DiskSpace};
 #[must_use]
 pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
     v1::ClusterStatusResponse {
+        settings: String::new(),
         region: cluster.region,
         region_id: cluster.region_id,
         leader_id: cluster.leader,

@@ -226,7 +226,8 @@ impl OperatorService for OperatorServiceHandler {
         request: Request<v1::ClusterStatusRequest>,
     ) -> RpcResult<v1::ClusterStatusResponse> {
         self.serve(&request, Vec::new(), |call| async move {
-            self.kms.cluster.cluster_status(call).await.map(crate::status_response)
+            let status = crate::status_response(self.kms.cluster.cluster_status(call).await?);
+            Ok(v1::ClusterStatusResponse { settings: self.kms.settings(), ..status })
         })
         .await
     }

@@ -57,9 +57,24 @@ pub struct Kms<E: Env> {
     /// Whether the node is about to stop, and still accepts connections.
     pub(crate) draining: AtomicBool,
     pub(crate) passed_checks: PassedChecks,
+    settings: std::sync::OnceLock<Settings>,
 }
 
+/// Returns the node's present settings, as TOML.
+type Settings = Box<dyn Fn() -> String + Send + Sync>;
+
 impl<E: Env> Kms<E> {
+    /// Says where [`Self::settings`] come from. Only the first call counts.
+    pub fn set_settings(&self, settings: Settings) {
+        self.settings.get_or_init(|| settings);
+    }
+
+    /// Returns the node's present settings, as TOML. Empty for a node without a configuration.
+    #[must_use]
+    pub fn settings(&self) -> String {
+        self.settings.get().map(|settings| settings()).unwrap_or_default()
+    }
+
     /// Creates the service on a node and its HSM. If `serve` is false, the node runs only to join
     /// the Region, and does not ask to become a voter.
     #[must_use]
@@ -109,6 +124,7 @@ impl<E: Env> Kms<E> {
                 stopping: AtomicBool::new(false),
                 draining: AtomicBool::new(false),
                 passed_checks: PassedChecks::default(),
+                settings: std::sync::OnceLock::new(),
             }
         })
     }

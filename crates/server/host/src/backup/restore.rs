@@ -32,6 +32,10 @@ pub struct RestoreFromStore {
         required = true
     )]
     from: Vec<String>,
+    /// First install this kit of `keyward setup kits`, and afterwards start the node. Only --operator-out then
+    /// creates an operator
+    #[arg(long, value_name = "FILE", conflicts_with = "rehearsal")]
+    kit: Option<PathBuf>,
     #[command(flatten)]
     wanted: Wanted,
     #[command(flatten)]
@@ -84,7 +88,7 @@ pub fn parse_options<'a>(
 }
 
 pub async fn restore(connect: &ConnectArgs, options: RestoreFromStore) -> Result<(), Failure> {
-    let RestoreFromStore { from, wanted, restore: mut args, s3 } = options;
+    let RestoreFromStore { from, kit, wanted, restore: mut args, s3 } = options;
     let (mut stores, is_chosen) =
         (Vec::new(), wanted.at.is_some() || wanted.snapshot_name.is_some());
     for source in &from {
@@ -102,8 +106,10 @@ pub async fn restore(connect: &ConnectArgs, options: RestoreFromStore) -> Result
             stores.push(super::open(connect, source, &s3)?);
         }
     }
+    let machine = kit.map(|kit| crate::setup::Restoring::begin(&kit, &mut args)).transpose()?;
     let restore = Restore { args, stores, wanted };
-    restore.run(connect, Some(connect.output), &std::env::temp_dir()).await.map(drop)
+    restore.run(connect, Some(connect.output), &std::env::temp_dir()).await?;
+    machine.map_or(Ok(()), crate::setup::Restoring::start)
 }
 
 /// What [`Restore::run`] has done.

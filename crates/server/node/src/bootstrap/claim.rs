@@ -121,7 +121,7 @@ impl Claimant<'_> {
                          cluster recover-operator` one for a new operator",
                     )),
                     Ok(Response::Later(why)) => (why, true),
-                    Ok(Response::Answer(_)) => ("its answer is for another request".into(), false),
+                    Ok(Response::Answer(_) | Response::Released) => ("its answer is for another request".into(), false),
                     Err(e @ (BootstrapError::WrongSecret | BootstrapError::NoSecret)) => {
                         (e.to_string(), false)
                     }
@@ -176,11 +176,66 @@ fn read_claimant<'a>(endpoints: &'a [String], key: &Path) -> Result<Claimant<'a>
 }
 
 /// Quotes a word for a shell, if that is needed.
-fn quoted(word: impl std::fmt::Display) -> String {
+pub fn quoted(word: impl std::fmt::Display) -> String {
     let word = word.to_string();
     match word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c)) {
         true => word,
         false => format!("'{}'", word.replace('\'', r"'\''")),
+    }
+}
+
+impl ClaimArgs {
+    /// Returns the options of a claim that another command makes.
+    #[must_use]
+    pub const fn new(secret_file: PathBuf, out: PathBuf, recovery_key: Vec<PathBuf>) -> Self {
+        Self { secret_file, out, recovery_key, timeout: WAIT_SECONDS }
+    }
+
+    /// Writes the CA file and the certificate for a key, and prints nothing.
+    pub async fn write_files(&self, endpoints: &[String], key: &Path) -> Result<(), Failure> {
+        self.obtain(&read_claimant(endpoints, key)?).await.map(drop)
+    }
+
+    fn files(&self) -> Result<[PathBuf; 2], Failure> {
+        let out = absolute(&self.out)?;
+        Ok(["ca.pem", "certificate.pem"].map(|name| out.join(name)))
+    }
+
+    /// Also returns whether it has fetched the certificates.
+    async fn obtain(&self, claimant: &Claimant<'_>) -> Result<(Certificates, bool), Failure> {
+        let [ca_file, certificate_file] = self.files()?;
+        let existing =
+            pem::certificate(&ca_file).ok().zip(pem::certificate(&certificate_file).ok());
+        let existing = existing.and_then(|(ca, own)| claimant.certificates(ca, own).ok());
+        let existing = existing.filter(|certificates| !certificates.is_due());
+        let is_fetched = existing.is_none();
+        let certificates = match existing {
+            Some(existing) => existing,
+            None => {
+                let secret = inputs::required_secret(&self.secret_file)?;
+                create_directory(&absolute(&self.out)?, 0o750)?;
+                let wait = given_timeout(self.timeout).unwrap_or(Duration::from_secs(WAIT_SECONDS));
+                let mut fetched = claimant.fetch(&secret, wait).await?;
+                if fetched.is_due() {
+                    match claimant.renew(&fetched).await {
+                        Ok(renewed) => fetched = renewed,
+                        Err(failure) => {
+                            errln!("warning: the certificate was not renewed: {failure}")
+                        }
+                    }
+                }
+                for (file, der) in
+                    [(&ca_file, &fetched.authority), (&certificate_file, &fetched.own)]
+                {
+                    write_durably(file, pem::encode("CERTIFICATE", der).as_bytes(), 0o644)?;
+                }
+                fetched
+            }
+        };
+        if !self.recovery_key.is_empty() {
+            crate::recovery_key::pin(&claimant.client(&certificates)?, &self.recovery_key).await?;
+        }
+        Ok((certificates, is_fetched))
     }
 }
 
@@ -190,37 +245,8 @@ pub async fn claim(args: ClaimArgs, connect: &ConnectArgs, format: Format) -> Re
         Failure::usage("--key is missing")
             .next("pass the private key for bootstrap.operator_key or bootstrap.backup_key")
     })?;
-    let claimant = read_claimant(&connect.endpoint, key)?;
-    let (key, out) = (absolute(key)?, absolute(&args.out)?);
-    let (ca_file, certificate_file) = (out.join("ca.pem"), out.join("certificate.pem"));
-    let existing = pem::certificate(&ca_file).ok().zip(pem::certificate(&certificate_file).ok());
-    let existing = existing.and_then(|(ca, own)| claimant.certificates(ca, own).ok());
-    let existing = existing.filter(|certificates| !certificates.is_due());
-    let is_fetched = existing.is_none();
-    let certificates = match existing {
-        Some(existing) => existing,
-        None => {
-            let secret = inputs::secret(Some(&args.secret_file))?.ok_or_else(|| {
-                Failure::new(format!("{} is missing or empty", args.secret_file.display()))
-            })?;
-            create_directory(&out, 0o750)?;
-            let wait = given_timeout(args.timeout).unwrap_or(Duration::from_secs(WAIT_SECONDS));
-            let mut fetched = claimant.fetch(&secret, wait).await?;
-            if fetched.is_due() {
-                match claimant.renew(&fetched).await {
-                    Ok(renewed) => fetched = renewed,
-                    Err(failure) => errln!("warning: the certificate was not renewed: {failure}"),
-                }
-            }
-            for (file, der) in [(&ca_file, &fetched.authority), (&certificate_file, &fetched.own)] {
-                write_durably(file, pem::encode("CERTIFICATE", der).as_bytes(), 0o644)?;
-            }
-            fetched
-        }
-    };
-    if !args.recovery_key.is_empty() {
-        crate::recovery_key::pin(&claimant.client(&certificates)?, &args.recovery_key).await?;
-    }
+    let (certificates, is_fetched) = args.obtain(&read_claimant(&connect.endpoint, key)?).await?;
+    let (key, [ca_file, certificate_file]) = (absolute(key)?, args.files()?);
     let principal = &certificates.principal;
     let not_after =
         date(Some(&prost_types::Timestamp { seconds: certificates.not_after, nanos: 0 }));

@@ -40,6 +40,12 @@ pub fn secret(file: Option<&Path>) -> Result<Option<BootstrapSecret>, Failure> {
     Ok(Some(BootstrapSecret::new(secret)))
 }
 
+/// Reads the secret for a command that cannot do without it.
+pub fn required_secret(file: &Path) -> Result<BootstrapSecret, Failure> {
+    secret(Some(file))?
+        .ok_or_else(|| Failure::new(format!("{} is missing or empty", file.display())))
+}
+
 /// Reads a public key, or takes it from a certificate.
 pub fn public_key(file: &Path) -> Result<Key, Failure> {
     let input = Input::file(file, Kind::PEM)?;
@@ -99,6 +105,7 @@ impl FirstKeys {
             peers,
             account,
             backup_rule,
+            await_operator: _,
             secret_file: _,
             invitation_file: _,
             operator_key: _,

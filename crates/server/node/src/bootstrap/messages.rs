@@ -18,6 +18,8 @@ pub enum Request {
     Question(Question),
     /// Somebody asks for the certificate for the key of this signing request.
     Claim(Vec<u8>),
+    /// The operator lets a node with `bootstrap.await_operator` take part in a founding.
+    Found,
 }
 
 #[derive(Serialize, Deserialize)]
@@ -27,6 +29,8 @@ pub enum Response {
     /// The node cannot answer yet, for this reason.
     Later(String),
     Rejected(String),
+    /// The node no longer waits for the operator.
+    Released,
 }
 
 /// Sends a request to the node at `address`.

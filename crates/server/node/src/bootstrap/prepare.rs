@@ -47,10 +47,10 @@ fn key_pair(directory: &Path, name: &str) -> Result<[PathBuf; 2], Failure> {
     Ok([private, public])
 }
 
-/// Creates the files, and prints where each one goes.
-pub fn prepare(args: &PrepareArgs, format: Format) -> Result<(), Failure> {
-    let directory = absolute(&args.directory)?;
-    create_directory(&directory, 0o700)?;
+/// Creates the files that do not exist. Returns the paths of the secret, and of the private and the public key of
+/// the operator, the backup job and the recovery key.
+pub fn prepare_files(directory: &Path) -> Result<[PathBuf; 7], Failure> {
+    create_directory(directory, 0o700)?;
     let secret = directory.join("bootstrap.secret");
     if inputs::secret(Some(&secret))?.is_none() {
         let mut bytes = Zeroizing::new([0; 32]);
@@ -58,14 +58,37 @@ pub fn prepare(args: &PrepareArgs, format: Format) -> Result<(), Failure> {
         let digits = Zeroizing::new(hex::encode(&bytes[..]));
         write_durably(&secret, &Zeroizing::new([digits.as_bytes(), b"\n"].concat()), 0o600)?;
     }
-    let [operator_key, operator_public] = key_pair(&directory, "operator")?;
-    let [backup_key, backup_public] = key_pair(&directory, "backup")?;
+    let [operator_key, operator_public] = key_pair(directory, "operator")?;
+    let [backup_key, backup_public] = key_pair(directory, "backup")?;
     let [recovery_key, recovery_public] =
         ["recovery.key", "recovery.key.pub"].map(|name| directory.join(name));
     // Its private part belongs offline, so it may be gone.
     if !recovery_public.exists() {
         crate::recovery_key::create(&recovery_key, None, None)?;
     }
+    Ok([
+        secret,
+        operator_key,
+        operator_public,
+        backup_key,
+        backup_public,
+        recovery_key,
+        recovery_public,
+    ])
+}
+
+/// Creates the files, and prints where each one goes.
+pub fn prepare(args: &PrepareArgs, format: Format) -> Result<(), Failure> {
+    let directory = absolute(&args.directory)?;
+    let [
+        secret,
+        operator_key,
+        operator_public,
+        backup_key,
+        backup_public,
+        recovery_key,
+        recovery_public,
+    ] = prepare_files(&directory)?;
     match format {
         Format::Json => print_fields(
             format,

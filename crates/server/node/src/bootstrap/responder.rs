@@ -49,6 +49,11 @@ impl Responder {
             (Role::Waiting(waiting), Request::Claim(_)) => {
                 Response::Later(format!("the node waits for {}", waiting.reason()))
             }
+            (Role::Waiting(waiting), Request::Found) => {
+                waiting.release();
+                Response::Released
+            }
+            (Role::Member { .. }, Request::Found) => Response::Released,
             (Role::Member { admissions, .. }, Request::Question(question)) => {
                 Response::Answer(answer_as_member(admissions, &question))
             }

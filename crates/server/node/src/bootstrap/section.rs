@@ -16,6 +16,9 @@ const PEERS_MAX: usize = 9;
 pub struct BootstrapSection {
     /// The `node.advertise` of each node that founds the Region. Without any, the node never founds.
     pub peers: Vec<String>,
+    /// Whether the peers found the Region only once `keyward setup found` tells them to.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub await_operator: bool,
     /// The file with the secret that the peers share.
     pub secret_file: Option<PathBuf>,
     /// The public key of the first operator, or a certificate for it.
@@ -37,6 +40,7 @@ impl Default for BootstrapSection {
     fn default() -> Self {
         Self {
             peers: Vec::new(),
+            await_operator: false,
             secret_file: None,
             operator_key: None,
             backup_key: None,

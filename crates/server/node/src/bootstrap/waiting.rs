@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use axum::Router;
@@ -39,6 +40,8 @@ pub struct Waiting {
     peer: Mutex<Peer<Record>>,
     /// What the node waits for, and when the log has said so.
     reason: Mutex<(String, Duration)>,
+    /// Whether the node may take part in a founding. The operator's word is on no disk, so it ends with a total loss.
+    is_released: AtomicBool,
 }
 
 impl Waiting {
@@ -53,6 +56,10 @@ impl Waiting {
 
     pub async fn answer(self: &Arc<Self>, question: Question) -> Result<Answer, String> {
         self.with_peer(move |peer| peer.answer(&question)).await
+    }
+
+    pub fn release(&self) {
+        self.is_released.store(true, Ordering::Relaxed);
     }
 
     pub fn reason(&self) -> String {
@@ -97,9 +104,10 @@ pub async fn wait(
         record.standing = Standing::Late { promised: false };
     }
     let (key, standing) = (record.public_key()?, record.standing.clone());
+    let is_released = AtomicBool::new(!section.await_operator || standing != Standing::Empty);
     let peer = Peer::new(config.address(), key, Terms::default(), standing, record);
     let reason = Mutex::new(("the first answers of its peers".to_owned(), Duration::ZERO));
-    let waiting = Arc::new(Waiting { peer: Mutex::new(peer), reason });
+    let waiting = Arc::new(Waiting { peer: Mutex::new(peer), reason, is_released });
     let mut rounds = Rounds { config, section, waiting: &waiting, keys: None };
     // The terms must be known before any peer can ask.
     if let Err(reason) = rounds.read_files().await? {
@@ -174,6 +182,9 @@ impl Rounds<'_> {
         };
         let missing = |file: &std::path::Path| Err(format!("{}, or an invitation", file.display()));
         let Some(secret) = inputs::secret(Some(file))? else { return Ok(missing(file)) };
+        if !self.waiting.is_released.load(Ordering::Relaxed) {
+            return Ok(Err("`keyward setup found`, or an invitation".to_owned()));
+        }
         if self.keys.is_none() {
             if let Some(file) = FirstKeys::missing_file(section) {
                 return Ok(missing(file));
@@ -191,7 +202,9 @@ impl Rounds<'_> {
             let answer = match messages::send(&peer, secret, &Request::Question(question)).await {
                 Ok(Response::Answer(answer)) => Ok(answer),
                 Ok(Response::Later(why) | Response::Rejected(why)) => Err(why),
-                Ok(Response::Claimed(_)) => Err("its answer is for another request".to_owned()),
+                Ok(Response::Claimed(_) | Response::Released) => {
+                    Err("its answer is for another request".to_owned())
+                }
                 Err(error) => Err(error.to_string()),
             };
             (peer, answer)

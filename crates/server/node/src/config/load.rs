@@ -131,6 +131,27 @@ impl Config {
         Self::load_with(path, Some(text), &Overrides::default(), std::env::vars_os().collect())
     }
 
+    /// Returns what a file at `path` with these settings would give. The error names no position.
+    pub fn from_table(path: &Path, table: toml::Table) -> Result<Self, String> {
+        let mut config: Self = table.try_into().map_err(|error| error.message().to_owned())?;
+        config.resolve_paths(path.parent().unwrap_or(Path::new(".")));
+        config.source.path = path.to_owned();
+        config.validate().map(|()| config)
+    }
+
+    /// Returns all effective settings, with the paths below the file's directory relative to that.
+    pub fn to_table(&self) -> Result<toml::Table, String> {
+        let mut config = self.clone();
+        if let Some(directory) = self.source.path.parent().filter(|it| it.parent().is_some()) {
+            config.change_paths(&|path| {
+                if let Ok(below) = path.strip_prefix(directory) {
+                    *path = below.to_owned();
+                }
+            });
+        }
+        toml::Table::try_from(config).map_err(|error| error.to_string())
+    }
+
     /// Loads the configuration again, from the same sources.
     pub fn reload(&self) -> Result<Self, ConfigError> {
         let ConfigSource { path, overrides, uses_environment } = &self.source;

@@ -317,6 +317,14 @@ pub fn open_offline(
 }
 
 impl Roots {
+    /// Returns the root that a successor of this node should have: the latest of the strongest that a node can start with.
+    pub fn for_successor(&self) -> Option<RootSpec> {
+        let entries = self.entries.lock();
+        let usable =
+            entries.iter().map(|it| &it.spec).filter(|it| !matches!(it, RootSpec::Shamir(_)));
+        usable.max_by_key(|it| keyward_state::RootKinds::strength(it.provider())).cloned()
+    }
+
     /// Opens the node's roots. Creates the configured root at the first start. One open root is
     /// enough: those that cannot be opened are logged, and [`Roots::retry`] retries them. Blocks.
     pub fn open(config: &Config) -> Result<OpenRoots, Failure> {

@@ -51,6 +51,19 @@ pub async fn invite(client: &Client, format: Format, seconds: u32) -> Result<(),
     Ok(())
 }
 
+/// Creates an invitation, and returns it.
+pub async fn new_invitation(
+    client: &Client,
+    seconds: u32,
+) -> Result<zeroize::Zeroizing<String>, Failure> {
+    Ok(encode(&client.call(v1::InviteRequest { valid_seconds: Some(seconds) }).await?))
+}
+
+/// Fails if a node with this configuration could not use the invitation.
+pub fn check_invitation(config: &Config, text: &str) -> Result<(), Failure> {
+    check(config, &decode(&Input::memory("the invitation", text.as_bytes(), Kind::TOKEN)?)?)
+}
+
 fn encode(invited: &v1::InviteResponse) -> zeroize::Zeroizing<String> {
     INVITATION.encode(&zeroize::Zeroizing::new(invited.encode_to_vec()))
 }

@@ -49,6 +49,9 @@ pub struct RestoreArgs {
     /// What a backup store has after the snapshot.
     #[arg(skip)]
     pub later: LaterBackup,
+    /// Whether the machine gets its settings from a kit, and so its operator works elsewhere.
+    #[arg(skip)]
+    has_kit: bool,
     #[command(flatten)]
     recovery: RecoveryKeyArgs,
     #[command(flatten)]
@@ -69,7 +72,7 @@ pub struct RestoreArgs {
     resurrect: Vec<KeyId>,
     /// Check all inputs and show the plan, but change nothing
     #[arg(long)]
-    dry_run: bool,
+    pub dry_run: bool,
     /// Fail if the plan lists lost keys or key material, a history that it cannot merge, or a damaged
     /// audit trail
     #[arg(long)]
@@ -120,6 +123,11 @@ impl RestoreArgs {
     /// Reads the header of the snapshot. Nothing has authenticated it yet.
     pub fn header(&self) -> Result<Header, Failure> {
         Ok(open(&self.file, "reading")?.header().clone())
+    }
+
+    /// Restores with the configuration that a kit has written, and creates an operator only with `--operator-out`.
+    pub fn use_kit(&mut self, config: PathBuf) {
+        (self.node.config, self.has_kit) = (config, true);
     }
 
     /// Returns whether a recovery key is to open the snapshot.

@@ -43,6 +43,12 @@ impl RootKinds {
         }
     }
 
+    /// Returns a number that is higher for a kind whose root a thief gets less easily.
+    #[must_use]
+    pub fn strength(provider: &str) -> u8 {
+        KINDS.iter().find(|(name, _)| *name == provider).map_or(0, |kind| kind.1)
+    }
+
     /// Returns their names.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str)
@@ -65,7 +71,7 @@ impl RootKinds {
 }
 
 fn strength(root: &Root) -> u8 {
-    KINDS.iter().find(|(name, _)| *name == root.id.provider()).map_or(0, |kind| kind.1)
+    RootKinds::strength(root.id.provider())
 }
 
 impl State {

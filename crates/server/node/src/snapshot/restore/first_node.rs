@@ -72,7 +72,8 @@ impl FirstNode {
             .map_err(Failure::from_error)?;
         // Some callers still trust only a former authority.
         let chain = [vec![issued.certificate], former].concat();
-        let needs_operator = args.rehearsal || offline_hsm.recovery_key.is_some();
+        let needs_operator =
+            args.rehearsal || (offline_hsm.recovery_key.is_some() && !args.has_kit);
         let beside_node = config.tls.certificate.parent().filter(|_| needs_operator);
         let operator = (args.operator_out.as_deref().or(beside_node))
             .map(|directory| NewOperator::issue(&issuer, &backup.state, node, directory))

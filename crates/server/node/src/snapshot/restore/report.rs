@@ -270,6 +270,12 @@ impl Report<'_> {
   3. When you are done, stop it, and delete its files."
             );
         }
+        if self.args.has_kit {
+            return outln!(
+                "\nThe Region is restored, with node {node} as its only member. Run `keyward setup kits` for \
+                 the invitations of the other nodes, and install their kits."
+            );
+        }
         outln!(
             "\nThe Region is restored, with node {node} as its only member.
   1. Start it:         systemctl start keyward   (or: {start})
