@@ -32,8 +32,10 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
 fn measure(config: &Config) -> Vec<DiskSpace> {
     let measure = |(name, directory): (&'static str, std::path::PathBuf)| {
         let disk = rustix::fs::statvfs(directory).ok()?;
-        let [size_bytes, free_bytes] =
-            [disk.f_blocks, disk.f_bavail].map(|it| it.saturating_mul(disk.f_frsize));
+        // As for `df`, blocks that are reserved for others are no part of the size.
+        let reserved = disk.f_bfree.saturating_sub(disk.f_bavail);
+        let [size_bytes, free_bytes] = [disk.f_blocks.saturating_sub(reserved), disk.f_bavail]
+            .map(|it| it.saturating_mul(disk.f_frsize));
         metrics::gauge!("keyward_disk_size_bytes", "directory" => name).set(size_bytes as f64);
         metrics::gauge!("keyward_disk_free_bytes", "directory" => name).set(free_bytes as f64);
         Some(DiskSpace { directory: name.to_owned(), size_bytes, free_bytes })
