@@ -38,24 +38,7 @@ impl TokenFile {
 }
 
 fn read(path: &Path) -> Result<Zeroizing<String>, InputError> {
-    token_in(&Input::file(path, Kind::WEB_IDENTITY_TOKEN)?)
-}
-
-/// Checks the form of the token, so that the secret in a wrong file is sent nowhere.
-fn token_in(input: &Input) -> Result<Zeroizing<String>, InputError> {
-    let text = input.text()?;
-    let token = text.trim();
-    if token.is_empty() {
-        return Err(input.error("it is empty: check the step or the volume that writes the token"));
-    }
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.=".contains(&byte);
-    if !token.bytes().all(is_allowed) || token.split('.').count() != 3 {
-        return Err(input.error(
-            "it is not a JSON Web Token: the file must have only the token, which is three parts \
-             of base64url with dots between them, on one line",
-        ));
-    }
-    Ok(token.to_owned().into())
+    Input::file(path, Kind::WEB_IDENTITY_TOKEN)?.web_identity_token()
 }
 
 #[cfg(test)]
@@ -65,7 +48,7 @@ mod tests {
     use super::*;
 
     fn token_of(bytes: &[u8]) -> Result<Zeroizing<String>, InputError> {
-        token_in(&Input::memory("token", bytes, Kind::WEB_IDENTITY_TOKEN)?)
+        Input::memory("token", bytes, Kind::WEB_IDENTITY_TOKEN)?.web_identity_token()
     }
 
     proptest! {

@@ -422,7 +422,8 @@ impl Drill {
             |diagnostics| Diagnostics { file: file.to_owned(), text: text.to_owned(), diagnostics };
         let mut drill: Self = toml::from_str(text).map_err(|error| {
             let span = error.span().unwrap_or(0..0);
-            all(vec![Diagnostic { span, message: error.message().to_owned(), help: None }])
+            let help = keyward_input::suspect(text, Some(span.start));
+            all(vec![Diagnostic { span, message: error.message().to_owned(), help }])
         })?;
         super::old_names::update_drill(&mut drill, text);
         let diagnostics = check(&drill);

@@ -6,10 +6,10 @@
 //! # Files
 //! * `input.rs`: reads a file or standard input, up to the limit of its kind (`kind.rs`).
 //! * `access.rs`: who may have access to a file with a secret.
-//! * `text.rs`: encodings, line ends and positions. `error.rs` has the errors.
+//! * `text.rs`: encodings, line ends and positions. `error.rs` has the errors, and `invisible.rs` names what cannot be seen.
 //! * `unwrapped.rs`: text without what mail programs add. The following formats are read from it.
 //! * `pem.rs` and `certificates.rs`: PEM blocks in any order, and DER.
-//! * `digits.rs`: base64 and hex. `token.rs`: invitations, peer bundles and shares.
+//! * `digits.rs`: base64 and hex. `token.rs`: invitations, peer bundles and shares. `web_token.rs`: JSON Web Tokens.
 //! * `secret.rs`: passphrases and PINs. `material.rs`: imported key material.
 
 mod access;
@@ -20,6 +20,7 @@ mod error;
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
 mod input;
+mod invisible;
 mod kind;
 mod material;
 mod pem;
@@ -29,11 +30,13 @@ mod tests;
 mod text;
 mod token;
 mod unwrapped;
+mod web_token;
 
 pub use access::{check_private, exposure};
 pub use certificates::system_authorities_file;
 pub use error::InputError;
 pub use input::Input;
+pub use invisible::{Invisible, invisible, suspect};
 pub use kind::Kind;
 pub use material::{Material, MaterialEncoding};
 pub use pem::{Block, encode_certificates, encode_pem};

@@ -123,15 +123,29 @@ impl Input {
 
 impl Text {
     /// Returns an error about the text as a whole.
-    pub(crate) fn error(&self, why: impl Into<String>) -> InputError {
-        InputError::new(&self.name, Cause::Content { line_and_column: None, why: why.into() })
+    pub fn error(&self, why: impl Into<String>) -> InputError {
+        self.error_about(None, why.into())
     }
 
     /// Returns an error about the character at a byte offset.
     pub fn error_at(&self, offset: usize, why: impl Into<String>) -> InputError {
-        let line_and_column =
-            Some((self.line_of(offset), self.line_before(offset).chars().count() + 1));
-        InputError::new(&self.name, Cause::Content { line_and_column, why: why.into() })
+        self.error_about(Some(offset), why.into())
+    }
+
+    /// Returns the byte offset of a position that a parser of JSON names. Both count from 1.
+    #[must_use]
+    pub fn offset_of(&self, line: usize, column: usize) -> usize {
+        let before = self.split_inclusive('\n').take(line.saturating_sub(1)).map(str::len);
+        before.sum::<usize>() + column.saturating_sub(1)
+    }
+
+    fn error_about(&self, offset: Option<usize>, why: String) -> InputError {
+        let place = |at| (self.line_of(at), self.line_before(at).chars().count() + 1);
+        let why = match crate::suspect(self, offset) {
+            Some(suspect) => format!("{}. {suspect}", why.trim_end_matches(['.', '\n'])),
+            None => why,
+        };
+        InputError::new(&self.name, Cause::Content { line_and_column: offset.map(place), why })
     }
 
     /// Returns an error of a TOML parser, and names the setting. The parser's own form quotes the

@@ -50,9 +50,10 @@ impl Credentials {
         let expected = r#"it needs the lines access_key_id = "..." and secret_access_key = "...""#;
         let text = Secret::read(path)?.0;
         toml::from_str(&text).map_err(|error| {
-            let before = text.bytes().take(error.span().map_or(0, |span| span.start));
-            let line = 1 + before.filter(|byte| *byte == b'\n').count();
-            unusable(path, format!("line {line}: {expected}"))
+            let at = error.span().map_or(0, |span| span.start);
+            let line = 1 + text.bytes().take(at).filter(|byte| *byte == b'\n').count();
+            let suspect = keyward_input::suspect(&text, Some(at)).map(|it| format!(". {it}"));
+            unusable(path, format!("line {line}: {expected}{}", suspect.unwrap_or_default()))
         })
     }
 }

@@ -154,7 +154,16 @@ pub fn read_policy(path: &Path) -> Result<String, Failure> {
             "a policy cannot have the character U+{:04X}: use plain quotes and hyphens, and only Latin-1",
             u32::from(c)
         )),
-        None => return Ok(text.to_owned()),
+        // The Region's parser would name only what it expected there.
+        None => match serde_json::from_str::<serde::de::IgnoredAny>(&text) {
+            Err(error)
+                if let at = text.offset_of(error.line(), error.column())
+                    && keyward_input::suspect(&text, Some(at)).is_some() =>
+            {
+                text.error_at(at, "this is not JSON")
+            }
+            _ => return Ok(text.to_owned()),
+        },
     };
     Err(Failure::usage(error.to_string()))
 }

@@ -88,8 +88,9 @@ impl SavedRun {
     /// # Errors
     /// Fails if the file is not a JSON report of `keyward bench`.
     pub fn read(input: &Input) -> Result<Self, InputError> {
-        let invalid = |why| input.error(format!("not a JSON report of `keyward bench`: {why}"));
-        let run: Self = serde_json::from_str(&input.text()?).map_err(|error| {
+        let text = input.text()?;
+        let invalid = |why| text.error(format!("not a JSON report of `keyward bench`: {why}"));
+        let run: Self = serde_json::from_str(&text).map_err(|error| {
             // The parser's other messages quote the file, which may hold a secret.
             let cause = match error.to_string() {
                 text if text.starts_with("missing field") => return invalid(text),
