@@ -64,7 +64,7 @@ def make_calls(dev):
     with pytest.raises(ClientError) as missing:
         iam.get_user(UserName="nobody")
     made.error = missing.value.response["Error"]["Code"]
-    for unsupported in [iam.update_user, iam.get_login_profile]:
+    for unsupported in [iam.update_user, iam.get_account_summary]:
         with pytest.raises(ClientError, match="InvalidAction"):
             unsupported(UserName="ada")
     own_text = dev.aws("iam", own)
@@ -195,7 +195,7 @@ def test_errors_and_service_events(made, find):
 
 
 def test_an_unsupported_action_has_its_name_if_aws_has_it(find):
-    expected = [["UpdateUser", False], ["GetLoginProfile", True], ["Unknown", True]]
+    expected = [["UpdateUser", False], ["GetAccountSummary", True], ["Unknown", True]]
     assert find("[?errorCode=='InvalidAction'].[eventName, readOnly]") == expected
 
 

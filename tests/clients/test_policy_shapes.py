@@ -78,3 +78,11 @@ def test_ansible_writes_single_values_an_account_number_and_yaml_booleans(dev):
     without_mfa = deny("kms:EnableKey", BoolIfExists={"aws:MultiFactorAuthPresent": False})
     assert can(dev.user(allow("kms:*"), without_mfa), key) == "Encrypt DescribeKey CreateGrant"
     assert can(dev.user(), key) == ""
+
+
+def test_an_account_can_be_named_by_the_root_of_sts(boto_kms):
+    account = boto_kms.create_key()["KeyMetadata"]["AWSAccountId"]
+    principal = {"AWS": f"arn:aws:sts::{account}:root"}
+    statement = {"Effect": "Allow", "Principal": principal, "Action": "kms:*", "Resource": "*"}
+    key = boto_kms.create_key(Policy=json.dumps({"Statement": [statement]}))["KeyMetadata"]["KeyId"]
+    assert boto_kms.encrypt(KeyId=key, Plaintext=b"x")["CiphertextBlob"]

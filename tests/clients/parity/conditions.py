@@ -49,7 +49,7 @@ RESOURCES = {
         DeleteUserPermissionsBoundary DeleteUserPolicy DetachUserPolicy GetAccessKeyLastUsed GetUser GetUserPolicy
         ListAccessKeys ListAttachedUserPolicies ListGroupsForUser ListMFADevices ListSSHPublicKeys
         ListServiceSpecificCredentials ListSigningCertificates ListUserPolicies ListUserTags PutUserPermissionsBoundary
-        PutUserPolicy TagUser UntagUser UpdateAccessKey""",
+        PutUserPolicy TagUser UntagUser UpdateAccessKey GetLoginProfile""",
     ),
     "group": named(
         "iam",
@@ -75,6 +75,7 @@ RESOURCES = {
         GetOpenIDConnectProvider ListOpenIDConnectProviderTags RemoveClientIDFromOpenIDConnectProvider
         TagOpenIDConnectProvider UntagOpenIDConnectProvider UpdateOpenIDConnectProviderThumbprint""",
     ),
+    "instance profile": ["iam:GetInstanceProfile"],
     # The reference has no type for these. AWS's denials name an ARN such as arn:aws:iam::111122223333:user/.
     "path": named("iam", "ListGroups ListRoles ListUsers ListVirtualMFADevices"),
     "none": named("kms", "CreateKey GenerateRandom ListAliases ListKeys")

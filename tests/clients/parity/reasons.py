@@ -7,7 +7,7 @@ from .samples import READS_MATERIAL, SUPPORTED
 NOT_IN_GRPC = {"ResourceOwners", "ResourceOwnerType", "AssumeRoleWithWebIdentity"}
 
 # Actions whose only correct response is an error.
-ALWAYS_FAILS = {"DeleteLoginProfile": "NotFound"}
+ALWAYS_FAILS = dict.fromkeys(["DeleteLoginProfile", "GetLoginProfile", "GetInstanceProfile"], "NotFound")
 
 NO_VPC = "Keyward has no subnets and no VPC endpoint services."
 

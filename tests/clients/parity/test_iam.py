@@ -213,7 +213,8 @@ def test_access_keys(kms):
     assert listed(kms, "ListAccessKeys", "AccessKeyId", **user) == [keys[1]["AccessKeyId"]]
 
 
-@shows(*ABSENT, "ListInstanceProfilesForRole", "ListVirtualMFADevices", "DeleteLoginProfile", "ListAccountAliases")
+@shows(*ABSENT, "ListInstanceProfilesForRole", "ListVirtualMFADevices", "DeleteLoginProfile", "ListAccountAliases",
+       "GetLoginProfile", "GetInstanceProfile")
 def test_absent_objects(kms):
     for action in ABSENT:
         assert listed(kms, action, UserName="dev") == []
@@ -223,3 +224,5 @@ def test_absent_objects(kms):
     assert listed(kms, "ListVirtualMFADevices", AssignmentStatus="Any") == []
     assert listed(kms, "ListAccountAliases") == []
     kms.fails("NotFound", "DeleteLoginProfile", UserName="dev")
+    kms.fails("NotFound", "GetLoginProfile", UserName="dev")
+    kms.fails("NotFound", "GetInstanceProfile", InstanceProfileName="web")

@@ -72,11 +72,16 @@ static PARAMETERS: [Parameter; 59] = [
     only_in(
         "CreateUser AttachUserPolicy DetachUserPolicy ListAttachedUserPolicies \
          PutUserPermissionsBoundary DeleteUserPermissionsBoundary ListSSHPublicKeys \
-         ListServiceSpecificCredentials DeleteLoginProfile",
+         ListServiceSpecificCredentials DeleteLoginProfile GetLoginProfile",
         text("UserName", 1, 64, NAME),
     ),
     text("RoleName", 1, 64, NAME),
-    text("UserName GroupName PolicyName ApprovalId Operations.member.N", 1, 128, NAME),
+    text(
+        "UserName GroupName PolicyName InstanceProfileName ApprovalId Operations.member.N",
+        1,
+        128,
+        NAME,
+    ),
     text("RoleSessionName", 2, 64, NAME),
     only_in(
         "CreatePolicy ListPolicies ListAttachedUserPolicies ListAttachedGroupPolicies \

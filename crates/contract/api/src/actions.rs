@@ -38,6 +38,7 @@ pub enum Handler {
     List(EntityKind),
     Read(EntityKind, Read),
     Write(EntityKind, Write),
+    GetInstanceProfile,
     ListVirtualMfaDevices,
     ListAccountAliases,
     GetCallerIdentity,

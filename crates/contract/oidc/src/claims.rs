@@ -112,7 +112,9 @@ pub(crate) fn name(object: &Object, claim: &'static str) -> Result<Option<String
 
 fn names(payload: &Object, claim: &'static str) -> Result<Vec<String>, TokenError> {
     let values = one_or_many(json::member(payload, claim));
-    let names = values.iter().map(|value| json::name(value).map(str::to_owned));
+    // Some issuers list an empty method.
+    let given = values.iter().filter(|value| claim != "amr" || value.as_str() != Some(""));
+    let names = given.map(|value| json::name(value).map(str::to_owned));
     let rule = "at most 100 strings of 1 to 255 bytes, without control characters";
     names.collect::<Option<_>>().filter(|_| values.len() <= MAX_NAMES).ok_or(bad(claim, rule))
 }

@@ -392,9 +392,13 @@ fn claims_are_required_and_bounded() {
     for claim in ["sub", "aud", "azp", "amr"] {
         let texts = ["", "a\nb", "a\0", "\u{9b}", "a\u{202e}", "\u{2028}", &"é".repeat(128)];
         for value in texts.map(Value::from).into_iter().chain([json!(1), json!([1]), json!({})]) {
-            assert_eq!(bad_claim(json!({claim: value})), claim);
+            if claim != "amr" || value != "" {
+                assert_eq!(bad_claim(json!({claim: value})), claim);
+            }
         }
     }
+    assert_eq!(check(json!({"amr": ["", "pwd"]})).unwrap().methods, ["pwd"]);
+    assert!(check(json!({"amr": ""})).unwrap().methods.is_empty());
     for claim in ["aud", "amr"] {
         assert!(check(json!({claim: vec!["a"; 100], "azp": "app"})).is_ok());
         assert_eq!(bad_claim(json!({claim: vec!["a"; 101], "azp": "app"})), claim);

@@ -118,7 +118,8 @@ impl PrincipalName {
     /// Parses an account id, or the ARN of an account, user, role or role session.
     #[must_use]
     pub fn parse_aws(text: &str) -> Option<Self> {
-        if let Some(account) = text.parse().ok().or_else(|| root_account(text)) {
+        let of_sts = || text.strip_prefix("arn:aws:sts::")?.strip_suffix(":root")?.parse().ok();
+        if let Some(account) = text.parse().ok().or_else(|| root_account(text)).or_else(of_sts) {
             return Some(Self::Account(account));
         }
         let (service, rest) = text.strip_prefix("arn:aws:")?.split_once("::")?;

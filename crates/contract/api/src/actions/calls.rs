@@ -207,7 +207,7 @@ actions! {
         H::Read(OidcProvider, Read::ProviderKeys), IAM_READ;
     iam:UpdateOpenIDConnectProviderKeys(OpenIDConnectProviderArn [CaCertificates KeySet]) -> KeySummary,
         H::Write(OidcProvider, Write::SetProviderKeys), IAM_CHANGE;
-    // Keyward has none of these objects. Terraform looks for them before it deletes an entity.
+    // Keyward has none of these objects. Terraform and Ansible look for them.
     iam:ListInstanceProfilesForRole(RoleName [Marker MaxItems]) -> NoItems,
         H::Read(Role, Read::EmptyList("InstanceProfiles")), IAM_READ;
     iam:ListMFADevices([UserName Marker MaxItems]) -> NoItems,
@@ -224,6 +224,10 @@ actions! {
         H::ListAccountAliases, IAM_READ;
     iam:DeleteLoginProfile([UserName]) -> Done,
         H::Read(User, Read::LoginProfile), IAM_READ;
+    iam:GetLoginProfile([UserName]) -> Done,
+        H::Read(User, Read::LoginProfile), IAM_READ;
+    iam:GetInstanceProfile(InstanceProfileName []) -> Done,
+        H::GetInstanceProfile, IAM_READ;
     // Sessions.
     sts:GetCallerIdentity([]) -> CallerIdentity,
         H::GetCallerIdentity, read(Everybody, Account);

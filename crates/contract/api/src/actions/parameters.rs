@@ -48,7 +48,7 @@ parameters! {
     Pairs: Tags Context;
     Single: AccessKeyId Account ActionName ApprovalId AssignmentStatus AssumeRolePolicyDocument
         CaCertificates CanonicalRequest ClientID ContextName Description EntityFilter ErrorCode
-        EventName ExternalId GroupBy GroupName HolderKeySha256 IdentityKind Issuer KeyId KeySet
+        EventName ExternalId GroupBy GroupName InstanceProfileName HolderKeySha256 IdentityKind Issuer KeyId KeySet
         KeyState Marker NodeId OpenIDConnectProviderArn Outcome Path PathPrefix PermissionsBoundary
         Policy PolicyArn PolicyDocument PolicyName PolicyType PolicyUsageFilter Principal Reason
         RequestId ResourceAccount ResourceArn ResourcePolicy RoleArn RoleName RoleSessionName Scope

@@ -140,6 +140,10 @@ impl<'a> ActionContext<'a> {
             (Some(target), _) => target.arn.clone(),
             (None, Handler::AssumeRole) => request.text(p::RoleArn).to_owned(),
             (None, Handler::List(EntityKind::Policy | EntityKind::OidcProvider)) => "*".to_owned(),
+            (None, Handler::GetInstanceProfile) => {
+                let name = request.text(p::InstanceProfileName);
+                format!("arn:aws:iam::{}:instance-profile/{name}", self.account)
+            }
             (None, Handler::ListVirtualMfaDevices) => format!("arn:aws:iam::{}:mfa/", self.account),
             (None, Handler::List(kind)) => {
                 kind.arn(self.account, request.get(p::PathPrefix).unwrap_or("/"))

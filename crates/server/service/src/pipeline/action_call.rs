@@ -159,6 +159,10 @@ impl<E: Env> Kind<E> for ActionCall<'_> {
             Handler::Read(_, part) => ctx.read_entity(part),
             Handler::Write(kind, Write::Create) => kms.identities.create_entity(ctx, kind).await,
             Handler::Write(_, write) => kms.identities.write_entity(ctx, write).await,
+            Handler::GetInstanceProfile => Err(KmsError::not_found(
+                "The instance profile cannot be found: Keyward has none. With Ansible, set \
+                 create_instance_profile: false",
+            )),
             Handler::ListVirtualMfaDevices => ctx.no_items("VirtualMFADevices"),
             Handler::ListAccountAliases => ctx.no_items("AccountAliases"),
             Handler::GetCallerIdentity => Ok(ctx.caller_identity().into()),

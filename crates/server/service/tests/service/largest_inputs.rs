@@ -26,7 +26,10 @@ use crate::fake_token::FakeToken;
 const ALLOCATIONS_MAX: u64 = 100 * account::PAGE as u64;
 /// The calls that cannot succeed here, and why.
 const REJECTED: &[(&[&str], &str)] = &[
-    (&["iam:DeleteLoginProfile"], "no user has one"),
+    (
+        &["iam:DeleteLoginProfile", "iam:GetLoginProfile", "iam:GetInstanceProfile"],
+        "nobody has one",
+    ),
     (&["InitializeRegion"], "a Region with an account is initialized"),
     (&["AddNode", "Enter", "RemoveNode", "RetireNode"], "they need a second node"),
     (&["AddRoot", "RemoveRoot", "SubmitShare", "TakeShare"], "they need a host's root files"),

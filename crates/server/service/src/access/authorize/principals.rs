@@ -71,6 +71,16 @@ pub(crate) fn bind(
 ) -> Result<BoundPolicy, KmsError> {
     let mut principals = BTreeMap::new();
     for named in document.policy().principals() {
+        let text = &document.text()[named.span.clone()];
+        // Earlier releases cannot parse this spelling of an account.
+        if matches!(named.name, PrincipalName::Account(_))
+            && !text.contains(":iam:")
+            && text.contains(':')
+        {
+            state
+                .version()
+                .require(RegionVersion::STS_ROOTS, &format!("naming {text:.300} here"))?;
+        }
         let found = find(state, &named.name, homes);
         if found.is_none() && named.name.is_provided_by_aws() {
             let feature = format!("naming {:.300} here", &document.text()[named.span.clone()]);
