@@ -26,6 +26,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-outgoing", 2),
     ("keyward-key-store", 2),
     ("keyward-tpm", 2),
+    ("keyward-credentials", 3),
     ("keyward-xks", 3),
     ("keyward-usage", 3),
     ("keyward-hsm", 3),
@@ -78,6 +79,7 @@ const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-service", "tonic", "the operations know no protocol"),
     ("keyward-service", "keyward-proto", "the operations know no protocol"),
     ("keyward-connection", "tonic", "every protocol uses it"),
+    ("keyward-xks", "keyward-credentials", "a key store never uses the node's own credentials"),
     ("keyward-oidc", "tokio", "a token is verified without a clock or a network"),
     ("keyward", "keyward-s3", "the S3 server is a binary of its own"),
 ];

@@ -317,8 +317,8 @@ def test_the_certificate_of_the_store_is_checked(job, tmp_path):
         assert job("run", "--s3-ca", "s3-ca.pem")["Snapshot"].startswith("s3://bucket/a b+c&d/eu/snapshots/")
 
 
-def test_credentials_come_from_a_file_or_the_environment_and_nowhere_else(job, store, tmp_path):
-    assert "has no S3 credentials" in job.fails("list", status=2, AWS_ACCESS_KEY_ID="")
+def test_credentials_come_from_a_file_or_the_environment(job, store, tmp_path):
+    assert "has no credentials" in job.fails("list", status=2, AWS_ACCESS_KEY_ID="", HOME=str(tmp_path))
     assert not store.headers
     profiles = "[default]\r\naws_access_key_id = first\r\naws_secret_access_key = x\r\n"
     profiles += "[job]\r\naws_access_key_id=second\r\naws_secret_access_key=y\r\naws_session_token=token==\r\n"

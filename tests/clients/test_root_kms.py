@@ -218,6 +218,7 @@ def test_bad_options_name_the_fix_and_leave_no_file(node, service, tmp_path):
         ({"credentials_file": exposed}, "chmod 600"),
         ({"credentials_file": write_secret(tmp_path / "empty", "[other]\n")}, "profile with AWS_PROFILE"),
         ({"key_arn": f"arn:aws:kms:{REGION}:{ACCOUNT}:alias/root"}, "serves the Region in key_arn"),
+        ({"credentials_file": write_secret(tmp_path / "run", "credential_process = /bin/true\n")}, "runs no program"),
         ({"key_arn": "alias/root"}, "must be the ARN of a key or an alias"),
         ({"key_arn": f"arn:aws:kms:{OTHER_REGION}:{ACCOUNT}:alias/missing"}, "check key_arn"),
         ({"key_arn": service.new_key(KeySpec="HMAC_256", KeyUsage="GENERATE_VERIFY_MAC")}, "choose a symmetric"),

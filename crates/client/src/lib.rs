@@ -39,5 +39,5 @@ pub use error::{CallError, DetailedError};
 pub use failover::{FailoverConfig, RegionalClient, region_independent_key_id};
 #[doc(hidden)]
 pub use old_names::{Repeat, in_any_region};
-pub use session::{NO_SESSION, SessionCaller, SessionConfig, SessionConfigError};
+pub use session::{KeySource, NO_SESSION, SessionCaller, SessionConfig, SessionConfigError};
 pub use user_agent::set_user_agent;

@@ -11,6 +11,7 @@ mod port;
 mod token;
 
 use std::path::PathBuf;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -62,6 +63,17 @@ pub enum SessionCaller {
         /// The Region that the requests are signed for.
         region: String,
     },
+    /// Access keys that change while the client lives.
+    Renewed(Box<dyn KeySource>),
+}
+
+/// Gives a client its present access key.
+pub trait KeySource: Send + Sync {
+    /// Returns a [`SessionCaller::AccessKey`], or why there is none. The client asks before each
+    /// call, so keep the result until it is due.
+    fn access_key(
+        &self,
+    ) -> Pin<Box<dyn Future<Output = Result<SessionCaller, String>> + Send + '_>>;
 }
 
 /// An invalid [`SessionConfig`]. No message quotes a value that could be a misplaced token.

@@ -18,7 +18,7 @@ use zeroize::Zeroizing;
 
 use super::port::{FORM, Port};
 use super::token::TokenFile;
-use super::{NO_SESSION, Session, SessionCaller, SessionConfigError};
+use super::{KeySource, NO_SESSION, Session, SessionCaller, SessionConfigError};
 use crate::DetailedError;
 use crate::{Client, Retry};
 
@@ -28,6 +28,7 @@ const SESSION_SECONDS: &str = "900";
 
 pub(super) struct Credentials {
     web_identity: Option<WebIdentity>,
+    source: Option<Box<dyn KeySource>>,
     /// Locked during a renewal, so that concurrent calls share one session.
     keys: Mutex<Option<Arc<Keys>>>,
 }
@@ -68,7 +69,10 @@ impl Credentials {
                 }
                 let token_file = TokenFile::open(token_file)?;
                 let web_identity = Some(WebIdentity { role_arn, session_name, token_file });
-                Ok(Self { web_identity, keys: Mutex::new(None) })
+                Ok(Self { web_identity, source: None, keys: Mutex::new(None) })
+            }
+            SessionCaller::Renewed(source) => {
+                Ok(Self { web_identity: None, source: Some(source), keys: Mutex::new(None) })
             }
             SessionCaller::AccessKey { id, secret, session_token, region } => {
                 let parts = [
@@ -84,7 +88,11 @@ impl Credentials {
                 }
                 let renew_at = Duration::MAX;
                 let keys = Keys { id, secret, session_token, region, clock_offset: 0, renew_at };
-                Ok(Self { web_identity: None, keys: Mutex::new(Some(Arc::new(keys))) })
+                Ok(Self {
+                    web_identity: None,
+                    source: None,
+                    keys: Mutex::new(Some(Arc::new(keys))),
+                })
             }
         }
     }
@@ -103,6 +111,15 @@ impl Session {
         client: &'a Client,
     ) -> BoxFuture<'a, Result<(), DetailedError>> {
         Box::pin(async move {
+            if let Some(source) = &self.credentials.source {
+                let checked = |caller| Credentials::new(caller).map_err(|error| error.to_string());
+                let given = source.access_key().await.and_then(checked).map_err(|why| {
+                    let mut error = DetailedError::from(Status::not_found(why));
+                    error.0.error.outcome_unknown = false;
+                    error
+                })?;
+                *self.credentials.keys.lock().await = given.keys.into_inner();
+            }
             let Some(identity) = &self.credentials.web_identity else { return Ok(()) };
             let mut keys = self.credentials.keys.lock().await;
             if keys.as_ref().is_some_and(|keys| RealEnv.boot_now() < keys.renew_at) {

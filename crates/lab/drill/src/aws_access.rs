@@ -6,12 +6,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_client::Retry;
+use keyward_credentials::{Origin, Provider, Service};
 use keyward_env::{Env, RealEnv};
-use keyward_input::{Input, Kind};
 use keyward_load::aws::{Authorities, AwsClient, AwsConfig, Credentials, Endpoint, HttpVersion};
 use keyward_load::{Attempts, Call, ClientConnection};
 use keyward_proto::v1;
-use keyward_terminal::{Failure, aws_credentials, pem};
+use keyward_terminal::{Failure, pem};
 
 use super::definition::{Drill, LoadDefinition};
 use super::deployment::{CALL_TIMEOUT, COMMAND_TIMEOUT, Deployment};
@@ -79,10 +79,16 @@ impl Deployment {
             let checked = "the check of the drill requires it";
             let region = drill.attached_region(load).expect(checked);
             let path = dir.join(drill.aws_credentials_file(load).expect(checked).get_ref());
-            let (values, source) = aws_credentials(Some(&Input::file(&path, Kind::SECRET)?))?;
             pem::warn_if_exposed(&path);
-            let credentials = Credentials::from_values(&values)
-                .map_err(|e| Failure::from_error(e).about(source))?;
+            let name = region.name.get_ref();
+            let ca = region.aws_ca.as_ref().map(|file| dir.join(file.get_ref()));
+            let ca =
+                ca.or(self.region(name)?.environment(None).remove("KEYWARD_CA").map(Into::into));
+            let endpoint = region.aws_endpoints.first().and_then(|url| {
+                keyward_credentials::Endpoint::on_any_network(url.get_ref(), ca, "aws_ca").ok()
+            });
+            let service = Service { endpoint, sts: None, region: name.clone() };
+            let credentials = Credentials::of(Provider::new(Origin::File(path), service)).await?;
             let authorities = match &region.aws_ca {
                 Some(file) => pem::authorities(&dir.join(file.get_ref()))?,
                 None => self.region(region.name.get_ref())?.authorities()?,

@@ -3,7 +3,7 @@
 //!
 //! # Files
 //! * `connect.rs`: the options that connect a command to a Region. `session.rs`: those for a
-//!   caller without a certificate. `aws_credentials.rs` reads an access key. `members.rs` remembers the nodes.
+//!   caller without a certificate. `members.rs` remembers the nodes.
 //! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
@@ -12,7 +12,6 @@
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod atomic_file;
-mod aws_credentials;
 mod config_file;
 mod connect;
 mod csv;
@@ -30,7 +29,6 @@ pub mod prompt;
 mod session;
 
 pub use atomic_file::{AtomicFile, replace_file};
-pub use aws_credentials::aws_credentials;
 pub use config_file::{ConfigFile, DEFAULT_CONFIG_FILE};
 pub use connect::ConnectArgs;
 pub use csv::csv_field;

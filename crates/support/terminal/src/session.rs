@@ -7,7 +7,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Args;
-use keyward_client::{Client, SessionCaller, SessionConfig, SessionConfigError};
+use keyward_client::{Client, KeySource, SessionCaller, SessionConfig, SessionConfigError};
+use keyward_credentials::{CredentialsError, Endpoint, Origin, Provider, Service, profile_region};
+use keyward_env::BoxFuture;
 
 use crate::{ConnectArgs, Exit, Failure, pem};
 
@@ -27,7 +29,7 @@ pub struct SessionArgs {
     /// Name of the session in the audit trail [default: AWS_ROLE_SESSION_NAME, or keyward]
     #[arg(long, global = true, value_name = "NAME", help_heading = HEADING)]
     role_session_name: Option<String>,
-    /// Call with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN and AWS_REGION
+    /// Call with the AWS credentials and the Region of the environment or of the AWS profile
     #[arg(
         long,
         global = true,
@@ -75,16 +77,46 @@ impl SessionArgs {
     }
 }
 
-fn access_key() -> Result<SessionCaller, Failure> {
-    let next = "--aws-credentials needs AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_REGION, \
-                and for a session also AWS_SESSION_TOKEN";
-    let required = |names: &[&str]| text_variable(names).ok_or_else(|| missing(names[0], next));
-    Ok(SessionCaller::AccessKey {
-        id: required(&["AWS_ACCESS_KEY_ID"])?,
-        secret: required(&["AWS_SECRET_ACCESS_KEY"])?.into(),
-        session_token: text_variable(&["AWS_SESSION_TOKEN"]).map(Into::into),
-        region: required(&["AWS_REGION", "AWS_DEFAULT_REGION"])?,
-    })
+impl From<CredentialsError> for Failure {
+    fn from(error: CredentialsError) -> Self {
+        match error {
+            CredentialsError::File(error) => error.into(),
+            CredentialsError::Settings(why) => Self::usage(why),
+            error => Self::new(error.to_string()),
+        }
+    }
+}
+
+struct AwsCredentials {
+    provider: Provider,
+    region: String,
+}
+
+impl KeySource for AwsCredentials {
+    fn access_key(&self) -> BoxFuture<'_, Result<SessionCaller, String>> {
+        Box::pin(async {
+            let keys = self.provider.keys().await.map_err(|error| error.to_string())?;
+            Ok(SessionCaller::AccessKey {
+                id: keys.id.to_string(),
+                secret: keys.secret.clone(),
+                session_token: keys.token.clone(),
+                region: self.region.clone(),
+            })
+        })
+    }
+}
+
+/// The first endpoint serves as STS, unless the settings name another.
+fn aws_credentials(endpoints: &[String], ca: Option<PathBuf>) -> Result<SessionCaller, Failure> {
+    let next = "--aws-credentials needs AWS_REGION, or `region` in the AWS profile";
+    let region = profile_region()?.ok_or_else(|| missing("AWS_REGION", next))?;
+    let url = endpoints
+        .first()
+        .map(|it| if it.contains("://") { it.clone() } else { format!("https://{it}") });
+    let endpoint = url.and_then(|url| Endpoint::new(&url, ca, "--ca").ok());
+    let service = Service { endpoint, sts: None, region: region.clone() };
+    let provider = Provider::checked(Origin::Ambient, service)?;
+    Ok(SessionCaller::Renewed(Box::new(AwsCredentials { provider, region })))
 }
 
 impl ConnectArgs {
@@ -118,15 +150,15 @@ impl ConnectArgs {
             return Err(Failure::usage(format!("{option} and a session name two callers"))
                 .next(format!("omit {option}, or the options of the session")));
         }
-        let caller = match self.session.aws_credentials {
-            true => access_key()?,
-            false => self.session.web_identity()?,
-        };
         let endpoints = match &self.endpoint[..] {
             [] => Vec::from_iter(text_variable(&["AWS_ENDPOINT_URL_KMS", "AWS_ENDPOINT_URL"])),
             given => given.to_vec(),
         };
         let ca = self.ca.clone().or_else(|| variable(&["AWS_CA_BUNDLE"]));
+        let caller = match self.session.aws_credentials {
+            true => aws_credentials(&endpoints, ca.clone())?,
+            false => self.session.web_identity()?,
+        };
         let authority = ca.as_deref().map(pem::read_authorities).transpose()?;
         let timeout = Duration::from_secs(self.timeout);
         Client::with_session(SessionConfig { endpoints, authority, caller, timeout })

@@ -54,7 +54,7 @@ pub async fn bench(
     )?;
     let caller = match command.protocol() {
         Protocol::Grpc => Caller::Grpc(connect.config()?),
-        Protocol::Aws(_) => Caller::Aws(aws::config(&command, connect)?),
+        Protocol::Aws(_) => Caller::Aws(aws::config(&command, connect).await?),
     };
     let mut resources = BenchResources::new(&caller)?;
     let mut warnings = caller.check_endpoints().await?;

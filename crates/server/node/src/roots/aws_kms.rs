@@ -1,8 +1,5 @@
 //! A root with a key in AWS KMS, or in another Region of Keyward: its options, and the calls Encrypt
-//! and Decrypt. `credentials.rs` finds the credentials, and `https.rs` sends a request.
-
-mod credentials;
-mod https;
+//! and Decrypt.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,6 +8,7 @@ use std::time::Duration;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Args;
+use keyward_credentials::{Endpoint, Origin, Provider, Service, shown};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RemoteCall, RemoteKey, RemoteRoot, RootBinding, RootError, RootFuture, RootId};
 use keyward_outgoing::with_retries;
@@ -22,8 +20,6 @@ use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::credentials::Credentials;
-use self::https::{Endpoint, shown};
 use super::blocking;
 use super::spec::{OpenedRoot, RootOptions};
 
@@ -50,7 +46,7 @@ pub struct AwsKmsOptions {
     #[arg(long, value_name = "FILE")]
     pub ca_file: Option<PathBuf>,
     /// Credentials file of the AWS CLI, with mode 0600. It is read for each call [default: the
-    /// node's AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN]
+    /// credentials of the node's environment or AWS profile]
     #[arg(long, value_name = "FILE", conflicts_with = "assume_role")]
     pub credentials_file: Option<PathBuf>,
     /// Role that the node assumes with the token of a web identity, instead of credentials
@@ -108,15 +104,22 @@ impl AwsKmsOptions {
         })?;
         let endpoint = |service, url: Option<&String>| {
             let url = url.map_or_else(|| arn.url_of(service), |url| Ok(url.clone()))?;
-            Endpoint::new(&url, self.ca_file.clone())
-                .map_err(|why| Failure::new(format!("{service}_endpoint {why}")))
+            let endpoint = Endpoint::new(&url, self.ca_file.clone(), "ca_file");
+            let endpoint =
+                endpoint.map_err(|why| Failure::new(format!("{service}_endpoint {why}")))?;
+            Ok::<_, Failure>(
+                endpoint.with_agent(concat!("keyward-root/", env!("CARGO_PKG_VERSION"))),
+            )
         };
         let sts = self.sts_endpoint.as_ref();
-        let credentials = match (&self.credentials_file, &self.assume_role, &self.token_file) {
-            (file, None, None) if sts.is_none() => Credentials::Stored(file.clone()),
+        let (origin, sts) = match (&self.credentials_file, &self.assume_role, &self.token_file) {
+            (file, None, None) if sts.is_none() => {
+                (file.clone().map_or(Origin::Ambient, Origin::NodeFile), None)
+            }
             (None, Some(role), Some(token_file)) => {
-                let sts = endpoint("sts", sts.or(self.kms_endpoint.as_ref()))?;
-                Credentials::web_identity(role, token_file, sts)
+                let (role, token_file) = (role.clone(), token_file.clone());
+                let origin = Origin::WebIdentity { role, token_file, session_name: "keyward-root" };
+                (origin, Some(endpoint("sts", sts.or(self.kms_endpoint.as_ref()))?))
             }
             _ => {
                 return Err(Failure::new(
@@ -125,11 +128,16 @@ impl AwsKmsOptions {
                 ));
             }
         };
+        let (endpoint, region) =
+            (endpoint("kms", self.kms_endpoint.as_ref())?, arn.region.to_owned());
+        let own = Some(endpoint.clone()).filter(|it| !it.is_at_aws());
+        let credentials =
+            Provider::new(origin, Service { endpoint: own, sts, region: region.clone() });
         Ok(KmsKey {
             path: self.path.clone(),
             named: self.key_arn.clone(),
-            region: arn.region.to_owned(),
-            endpoint: endpoint("kms", self.kms_endpoint.as_ref())?,
+            region,
+            endpoint,
             credentials,
             timeout: blocking::timeout(self.timeout_seconds)?,
             needs: Needs::default(),
@@ -173,7 +181,7 @@ struct KmsKey {
     named: String,
     region: String,
     endpoint: Endpoint,
-    credentials: Credentials,
+    credentials: Provider,
     timeout: Duration,
     needs: Needs,
 }
@@ -232,11 +240,14 @@ impl KmsKey {
         let body =
             json!({ "KeyId": key, "EncryptionContext": context, member: BASE64.encode(bytes) });
         let attempt = || async {
-            let (keys, body) = (self.credentials.keys().await?, body.to_string());
+            let keys = self.credentials.keys().await.map_err(|error| error.to_string())?;
+            let body = body.to_string();
             let head = self.endpoint.head("application/x-amz-json-1.1");
             let head = head.header("x-amz-target", format!("TrentService.{operation}"));
-            let head = keys.sign(head.header(NEEDS_HEADER, "?"), &self.region, &body)?;
-            Ok::<_, RootError>((keys, self.endpoint.send(head, body.into()).await?))
+            let head =
+                keys.sign(head.header(NEEDS_HEADER, "?"), ("kms", &self.region), body.as_bytes());
+            let head = head.map_err(|error| error.to_string())?;
+            Ok::<_, String>((keys, self.endpoint.send(head, body.into()).await?))
         };
         let exchange = with_retries(&RETRY_PAUSES_MS, attempt, |outcome| {
             outcome.as_ref().is_ok_and(|(_, (head, body))| passes(head.status.as_u16(), body))
@@ -245,7 +256,7 @@ impl KmsKey {
             let seconds = self.timeout.as_secs();
             return Err(self.failed(&format!("no response within {seconds} s: check the network")));
         };
-        let (keys, (head, body)) = exchanged?;
+        let (keys, (head, body)) = exchanged.map_err(RootError::Unavailable)?;
         let members: Value = serde_json::from_slice(&body).unwrap_or_default();
         if head.status.is_success() {
             let needs = head.headers.get(NEEDS_HEADER).and_then(|value| value.to_str().ok());

@@ -1,18 +1,19 @@
 //! The settings of `--protocol aws`, from the options and the variables of AWS's SDKs. There is no
-//! default endpoint, and no other source of credentials.
+//! default endpoint.
 
 use std::num::NonZeroUsize;
 use std::path::PathBuf;
 use std::time::Duration;
 
+use keyward_credentials::{Origin, Provider, Service, profile_region};
 use keyward_load::aws::{Authorities, AwsConfig, Credentials, Endpoint};
-use keyward_terminal::{ConnectArgs, Failure, aws_credentials, pem};
+use keyward_terminal::{ConnectArgs, Failure, pem};
 
 use super::options::{BenchCommand, OPERATOR_OPTIONS, WEB_IDENTITY_OPTIONS, reject_options};
 
 const URL_SOURCES: &str = "--endpoint-url (AWS_ENDPOINT_URL_KMS or AWS_ENDPOINT_URL)";
-const CREDENTIALS_HINT: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, and for a session \
-                                AWS_SESSION_TOKEN. The bench reads no AWS profile";
+const CREDENTIALS_HINT: &str =
+    "the bench takes the credentials of the environment or of the AWS profile";
 
 /// Returns the first of these variables that is set. As in the SDKs, an empty one is not.
 fn variable(names: &[&str]) -> Option<String> {
@@ -20,7 +21,7 @@ fn variable(names: &[&str]) -> Option<String> {
     value.map(|value| value.to_string_lossy().into_owned())
 }
 
-pub fn config(command: &BenchCommand, connect: &ConnectArgs) -> Result<AwsConfig, Failure> {
+pub async fn config(command: &BenchCommand, connect: &ConnectArgs) -> Result<AwsConfig, Failure> {
     reject_options(&WEB_IDENTITY_OPTIONS, "with --protocol aws", CREDENTIALS_HINT)?;
     if !command.observes() {
         let next = "name the server with --endpoint-url. To read its CPU time and quotas over \
@@ -35,15 +36,22 @@ pub fn config(command: &BenchCommand, connect: &ConnectArgs) -> Result<AwsConfig
     if !has_tls && !command.observes() {
         reject_options(&["--ca"], "with http://", "omit it, or use https://")?;
     }
-    let region = command.region.clone().or_else(|| variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]));
-    Ok(AwsConfig {
-        endpoints,
-        region: region.ok_or_else(|| {
+    let region = match &command.region {
+        Some(region) => region.clone(),
+        None => profile_region()?.ok_or_else(|| {
             Failure::usage("--region (AWS_REGION or AWS_DEFAULT_REGION) is missing")
                 .next("give the Region of the server, such as us-east-1")
         })?,
-        credentials: Credentials::from_values(&aws_credentials(None)?.0)
-            .map_err(|error| Failure::usage(error.to_string()).next(CREDENTIALS_HINT))?,
+    };
+    let ca = variable(&["AWS_CA_BUNDLE"]).map(PathBuf::from).or_else(|| connect.ca.clone());
+    let first =
+        keyward_credentials::Endpoint::on_any_network(&endpoints[0].to_string(), ca, "--ca");
+    let endpoint = first.ok().filter(|first| !first.is_at_aws());
+    let service = Service { endpoint, sts: None, region: region.clone() };
+    Ok(AwsConfig {
+        endpoints,
+        region,
+        credentials: Credentials::of(Provider::new(Origin::Ambient, service)).await?,
         authorities: Authorities::new(if has_tls { authorities(connect)? } else { Vec::new() }),
         http: command.protocol().http(),
         connections: NonZeroUsize::MIN,

@@ -135,8 +135,8 @@ With an operator certificate (--operator-cert), the report includes the CPU time
 admitted calls with the quotas. At the end, the bench schedules the deletion of the keys that it has created, and
 disables its principals.
 
---protocol aws works with any server of AWS KMS's protocol. It signs with AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and
-AWS_SESSION_TOKEN. It trusts --ca and AWS_CA_BUNDLE, or without either, the system's authorities.")]
+--protocol aws works with any server of AWS KMS's protocol. It signs with the credentials of the environment or of
+the AWS profile. It trusts --ca and AWS_CA_BUNDLE, or without either, the system's authorities.")]
 #[command(
     override_usage = "keyward bench [OPTIONS]\n       keyward bench --compare <A.json> <B.json> [--save <FILE>]"
 )]

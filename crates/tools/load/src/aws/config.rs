@@ -1,8 +1,12 @@
 //! The settings of a client, and their limits.
 
 use std::num::NonZeroUsize;
+use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_credentials::{CredentialsError, Keys, Provider};
+use keyward_env::{Env, RealEnv};
+use parking_lot::RwLock;
 use serde::Deserialize;
 use zeroize::Zeroizing;
 
@@ -46,24 +50,18 @@ pub enum AwsConfigError {
     Endpoints(usize),
     #[error("an https:// endpoint needs a CA certificate, and none is usable")]
     NoAuthority,
-    #[error("{0} is missing")]
-    Missing(&'static str),
     #[error("{0} is invalid: use 1 to {NAME_BYTES_MAX} letters, digits, '-', '_' or '.'")]
     Name(&'static str),
     #[error("{0} is invalid: use 1 to {SECRET_BYTES_MAX} ASCII characters, without spaces")]
     Secret(&'static str),
 }
 
-/// An access key, or the credentials of a session.
+/// An access key, or the credentials of a session. Its copies are renewed together.
 #[derive(Clone)]
-pub struct Credentials {
-    pub(super) id: String,
-    pub(super) secret: Zeroizing<String>,
-    pub(super) token: Option<Zeroizing<String>>,
-}
+pub struct Credentials(Arc<RwLock<Arc<Keys>>>);
 
 impl Credentials {
-    /// Returns the credentials.
+    /// Returns credentials that never change.
     ///
     /// # Errors
     /// Fails if a value does not fit into a header.
@@ -74,34 +72,50 @@ impl Credentials {
                 && value.bytes().all(|byte| byte.is_ascii_graphic());
             is_valid.then(|| Zeroizing::new(value.to_owned())).ok_or(AwsConfigError::Secret(name))
         };
-        Ok(Self {
-            id: id.to_owned(),
+        let keys = Keys {
+            id: id.to_owned().into(),
             secret: checked("AWS_SECRET_ACCESS_KEY", secret)?,
             token: token.map(|token| checked("AWS_SESSION_TOKEN", token)).transpose()?,
-        })
+        };
+        Ok(Self(Arc::new(RwLock::new(Arc::new(keys)))))
     }
 
-    /// Like [`Self::new`], for the values of the environment or of a credentials file.
+    /// Returns the credentials of a provider. A task renews them, so that no measured call waits.
     ///
     /// # Errors
-    /// Also fails if the id or the secret is missing.
-    pub fn from_values(values: &[Option<Zeroizing<String>>; 3]) -> Result<Self, AwsConfigError> {
-        let [id, secret, token] = values.each_ref().map(|value| Some(value.as_ref()?.as_str()));
-        let id = id.ok_or(AwsConfigError::Missing("AWS_ACCESS_KEY_ID"))?;
-        Self::new(id, secret.ok_or(AwsConfigError::Missing("AWS_SECRET_ACCESS_KEY"))?, token)
+    /// Fails if the provider has none now.
+    pub async fn of(provider: Provider) -> Result<Self, CredentialsError> {
+        let shared = Arc::new(RwLock::new(provider.keys().await?));
+        let users = Arc::downgrade(&shared);
+        RealEnv.spawn(async move {
+            loop {
+                RealEnv.sleep(Duration::from_millis(500)).await;
+                let Some(shared) = users.upgrade() else { return };
+                // If this fails, so do the calls, and they are reported.
+                if let Ok(keys) = provider.keys().await {
+                    *shared.write() = keys;
+                }
+            }
+        });
+        Ok(Self(shared))
+    }
+
+    pub(super) fn keys(&self) -> Arc<Keys> {
+        Arc::clone(&self.0.read())
     }
 
     /// Returns whether the credentials have a session token.
     #[must_use]
     pub fn is_session(&self) -> bool {
-        self.token.is_some()
+        self.keys().token.is_some()
     }
 
     /// Removes the secrets from a server's text, which may quote the request. The dummy values
     /// that emulators accept, such as `test`, stay: they also occur in ordinary words.
     pub(super) fn redact(&self, text: &str) -> String {
-        let secrets = self.token.iter().chain([&self.secret]).filter(|secret| secret.len() >= 8);
-        secrets.fold(text.to_owned(), |text, secret| text.replace(secret.as_str(), "(secret)"))
+        let keys = self.keys();
+        let secrets = keys.secrets().into_iter().filter(|secret| secret.len() >= 8);
+        secrets.fold(text.to_owned(), |text, secret| text.replace(secret, "(secret)"))
     }
 }
 

@@ -1,9 +1,11 @@
 //! The headers of a request, with Signature Version 4. They are those that boto3 sends and signs.
 
 use std::io::Write;
+use std::sync::Arc;
 
 use http::header::{ACCEPT_ENCODING, AUTHORIZATION, CONTENT_LENGTH, CONTENT_TYPE, USER_AGENT};
 use http::{HeaderMap, HeaderName, HeaderValue};
+use keyward_credentials::Keys;
 use keyward_sigv4::{SigningKey, TERMINATOR, basic_date};
 use ring::{digest, hmac};
 
@@ -47,7 +49,7 @@ impl Attempt<'_> {
 /// that a request hashes only the rest.
 #[derive(Default)]
 pub(super) struct Signer {
-    day: Option<(i64, hmac::Key)>,
+    day: Option<(i64, Arc<Keys>, hmac::Key)>,
     second: Option<Second>,
 }
 
@@ -72,12 +74,13 @@ impl Signer {
         self.second.take_if(|second| second.at != at);
         self.second.get_or_insert_with(|| {
             let AwsConfig { credentials, region, .. } = attempt.config;
+            let credentials = credentials.keys();
             let (date, today) = (basic_date(at), at.div_euclid(86_400));
             let scope = format!("{date:.8}/{region}/kms/{TERMINATOR}");
-            self.day.take_if(|(day, _)| *day != today);
-            let (_, key) = self.day.get_or_insert_with(|| {
+            self.day.take_if(|(day, keys, _)| *day != today || !Arc::ptr_eq(keys, &credentials));
+            let (.., key) = self.day.get_or_insert_with(|| {
                 let key = SigningKey::derive(credentials.secret.as_bytes(), &scope);
-                (today, hmac::Key::new(hmac::HMAC_SHA256, key.expose()))
+                (today, Arc::clone(&credentials), hmac::Key::new(hmac::HMAC_SHA256, key.expose()))
             });
             let mut to_sign = hmac::Context::with_key(key);
             to_sign.update(format!("{ALGORITHM}\n{date}\n{scope}\n").as_bytes());
@@ -100,7 +103,7 @@ impl Signer {
                 to_sign,
                 authorization: format!(
                     "{ALGORITHM} Credential={}/{scope}, SignedHeaders={signed_names}, Signature=",
-                    credentials.id
+                    *credentials.id
                 ),
                 date: value(date),
                 token: credentials.token.as_ref().map(|token| value(token.as_str())),

@@ -16,6 +16,7 @@ use http::uri::Authority;
 use http::{Method, StatusCode};
 use http_body::Frame;
 use http_body_util::{BodyExt, StreamBody};
+use keyward_credentials::{CredentialsError, Keys, Provider, shown};
 use keyward_env::{Env, RealEnv};
 use keyward_model::describe;
 use keyward_outgoing::{
@@ -26,24 +27,17 @@ use keyward_sigv4::{Query, Signer, canonical_query, encode_path, sha256_digits};
 use md5::{Digest, Md5};
 use ring::digest::{Context, SHA256};
 use serde::Deserialize;
-use zeroize::Zeroizing;
 
 /// The pauses before the second attempt and the later ones.
 const PAUSES_MS: [u64; 3] = [200, 800, 2000];
 const PIECE_BYTES: u64 = 64 << 10;
 const ERROR_BYTES_MAX: u64 = 64 << 10;
 
-pub(super) struct Credentials {
-    pub(super) id: Zeroizing<String>,
-    pub(super) secret: Zeroizing<String>,
-    pub(super) token: Option<Zeroizing<String>>,
-}
-
 pub(super) struct Endpoint {
     pub(super) url: String,
     host: String,
     region: String,
-    credentials: Credentials,
+    credentials: Provider,
     timeout: Duration,
     client: Client,
 }
@@ -77,6 +71,7 @@ pub(super) enum Sink<'a> {
 }
 
 pub(super) enum Error {
+    Credentials(CredentialsError),
     Network(String),
     Certificate(String),
     Rejected(StatusCode, Rejection),
@@ -135,7 +130,7 @@ impl Endpoint {
     pub(super) fn new(
         (scheme, host): (&str, &str),
         region: &str,
-        credentials: Credentials,
+        credentials: Provider,
         roots: Trust,
         timeout: Duration,
     ) -> Self {
@@ -171,7 +166,12 @@ impl Endpoint {
         .await
     }
 
-    fn sign(&self, request: &Request<'_>, body: Body) -> Result<http::Request<Body>, http::Error> {
+    fn sign(
+        &self,
+        keys: &Keys,
+        request: &Request<'_>,
+        body: Body,
+    ) -> Result<http::Request<Body>, http::Error> {
         let (path, query) = (encode_path(&request.path), canonical_query(&request.query));
         let hash = match request.upload {
             Some(upload) => upload.sha256.as_bytes().to_vec(),
@@ -182,7 +182,7 @@ impl Endpoint {
             .uri(format!("{path}{}{query}", if query.is_empty() { "" } else { "?" }))
             .header(HOST, &self.host)
             .header("x-amz-content-sha256", &*hash);
-        let Credentials { id, secret, token } = &self.credentials;
+        let Keys { id, secret, token } = keys;
         if let Some(token) = token {
             head = head.header("x-amz-security-token", token.as_str());
         }
@@ -207,7 +207,8 @@ impl Endpoint {
     async fn attempt(&self, request: &Request<'_>, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
         let sent = Arc::new(AtomicU64::new(0));
         let body = request.upload.map_or_else(Body::default, |upload| upload.body(sent.clone()));
-        let signed = self.sign(request, body).map_err(|e| Error::Invalid(e.to_string()))?;
+        let keys = self.credentials.keys().await.map_err(Error::Credentials)?;
+        let signed = self.sign(&keys, request, body).map_err(|e| Error::Invalid(e.to_string()))?;
         let (mut response, mut seen) = (pin!(self.client.send(signed)), 0);
         let mut reply = loop {
             if let Some(response) = RealEnv.timeout(self.timeout, &mut response).await {
@@ -230,23 +231,14 @@ impl Endpoint {
         if (status.is_success() || request.upload.is_none()) && !body.as_ref().is_ok_and(is_cut) {
             reply.keep();
         }
-        match status.is_success() {
-            true => body,
-            false => Err(Error::Rejected(status, self.rejection(&body.unwrap_or_default()))),
+        if status.is_success() {
+            return body;
         }
-    }
-
-    fn rejection(&self, body: &[u8]) -> Rejection {
-        let Rejection { code, message } = quick_xml::de::from_reader(body).unwrap_or_default();
-        Rejection { code: self.shown(code), message: self.shown(message) }
-    }
-
-    /// Makes a text of the store fit for a message. Some stores quote the request.
-    fn shown(&self, mut text: String) -> String {
-        for secret in self.credentials.token.iter().chain([&self.credentials.secret]) {
-            text = text.replace(secret.as_str(), "[secret]");
+        let error = Error::Rejected(status, rejection(&body.unwrap_or_default(), &keys.secrets()));
+        if error.is_code("ExpiredToken") {
+            self.credentials.forget();
         }
-        text.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
+        Err(error)
     }
 
     async fn receive(&self, reply: &mut Reply, sink: Sink<'_>) -> Result<Vec<u8>, Error> {
@@ -280,6 +272,11 @@ impl Endpoint {
     }
 }
 
+fn rejection(body: &[u8], secrets: &[&str]) -> Rejection {
+    let Rejection { code, message } = quick_xml::de::from_reader(body).unwrap_or_default();
+    Rejection { code: shown(&code, secrets), message: shown(&message, secrets) }
+}
+
 impl From<BodyError> for Error {
     fn from(error: BodyError) -> Self {
         match error {
@@ -311,7 +308,7 @@ impl Error {
     }
 
     pub(super) fn is_temporary(&self) -> bool {
-        matches!(self, Self::Network(_))
+        matches!(self, Self::Network(_) | Self::Credentials(CredentialsError::Unavailable(_)))
             || [408, 429, 500, 502, 503, 504].into_iter().any(|status| self.is_status(status))
             || ["RequestTimeout", "ConditionalRequestConflict"]
                 .iter()
@@ -327,6 +324,9 @@ impl Error {
             Self::Certificate(_) => {
                 return "pass the store's authority with --s3-ca, and use a name that its \
                         certificate has";
+            }
+            Self::Credentials(_) => {
+                return "correct the credentials (AWS_PROFILE, or --s3-credentials)";
             }
             Self::Invalid(_) => return "check that --s3-endpoint is an S3-compatible store",
             Self::Disk(_) => return "free some space, or set TMPDIR to another disk",
@@ -365,6 +365,7 @@ impl fmt::Display for Error {
             Self::Rejected(status, Rejection { code, message }) => {
                 write!(f, "the store responds with {} {code}: {message}", status.as_u16())
             }
+            Self::Credentials(error) => error.fmt(f),
             Self::Invalid(why) => f.write_str(why),
             Self::Disk(error) => write!(f, "cannot write a local file: {error}"),
         }
@@ -378,14 +379,10 @@ mod tests {
     #[test]
     fn fuzz_errors_of_object_stores() {
         const SECRET: &str = "never-quoted";
-        let credentials =
-            Credentials { id: String::new().into(), secret: SECRET.to_owned().into(), token: None };
-        let (address, roots) = (("http", "127.0.0.1"), Trust::new(Vec::new()));
-        let endpoint = Endpoint::new(address, "a", credentials, roots, Duration::ZERO);
         let sample =
             format!("<Error><Code>NoSuchKey</Code><Message>a&#10;{SECRET}</Message></Error>");
         crate::fuzz::fuzz_with(crate::fuzz::Replay::edits(2000), &[sample], |bytes| {
-            let error = Error::Rejected(StatusCode::NOT_FOUND, endpoint.rejection(bytes));
+            let error = Error::Rejected(StatusCode::NOT_FOUND, rejection(bytes, &[SECRET]));
             let shown = error.to_string();
             assert!(!shown.contains(SECRET) && !shown.contains(char::is_control));
             error.is_code("NoSuchKey")

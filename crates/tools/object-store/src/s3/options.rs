@@ -7,12 +7,13 @@ use std::time::Duration;
 use clap::Args;
 use clap::builder::BoolishValueParser;
 use http::Uri;
+use keyward_credentials::{Origin, Provider, Service};
 use keyward_input::{Input, Kind, system_authorities_file};
 use keyward_outgoing::{Trust, check_proxy, host_authorities_file};
 use keyward_terminal::Failure;
 use keyward_terminal::output::errln;
 
-use super::http::{Credentials, Endpoint};
+use super::http::Endpoint;
 
 /// The options for a store `s3://BUCKET/PREFIX`.
 #[derive(Args, Clone, Debug)]
@@ -28,8 +29,8 @@ pub struct S3Options {
     /// Authorities of the store's certificate (PEM) [default: those of the system]
     #[arg(long, env = "KEYWARD_BACKUP_S3_CA", value_name = "FILE", help_heading = "S3")]
     s3_ca: Option<PathBuf>,
-    /// Credentials file of the AWS CLI; AWS_PROFILE selects its profile [default: the variables
-    /// AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY and AWS_SESSION_TOKEN]
+    /// Credentials file of the AWS CLI; AWS_PROFILE selects its profile [default: the credentials
+    /// of the environment or of the AWS profile]
     #[arg(long, env = "KEYWARD_BACKUP_S3_CREDENTIALS", value_name = "FILE", help_heading = "S3")]
     s3_credentials: Option<PathBuf>,
     /// Allow an endpoint without TLS on another machine. The network can then read the audit trails
@@ -118,7 +119,7 @@ impl S3Options {
             &if self.s3_virtual_hosted { format!("{bucket}.{host}") } else { host.to_owned() };
         check_proxy().map_err(|error| Failure::usage(error.to_string()))?;
         let roots = if is_tls { self.roots()? } else { Trust::new(Vec::new()) };
-        Ok(Endpoint::new((scheme, host), region, self.credentials()?, roots, timeout))
+        Ok(Endpoint::new((scheme, host), region, self.credentials(text)?, roots, timeout))
     }
 
     fn roots(&self) -> Result<Trust, Failure> {
@@ -148,18 +149,12 @@ impl S3Options {
         }
     }
 
-    fn credentials(&self) -> Result<Credentials, Failure> {
-        let file = self.s3_credentials.as_ref().map(|path| Input::file(path, Kind::SECRET));
-        let (values, source) = keyward_terminal::aws_credentials(file.transpose()?.as_ref())?;
-        let hint = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or pass --s3-credentials a \
-                    file with aws_access_key_id and aws_secret_access_key";
-        if values.iter().flatten().any(|value| !value.bytes().all(|b| b.is_ascii_graphic())) {
-            let why = format!("the S3 credentials in {source} have spaces or special characters");
-            return Err(Failure::usage(why).next(hint));
-        }
-        match values {
-            [Some(id), Some(secret), token] => Ok(Credentials { id, secret, token }),
-            _ => Err(Failure::usage(format!("{source} has no S3 credentials")).next(hint)),
-        }
+    fn credentials(&self, url: &str) -> Result<Provider, Failure> {
+        let store =
+            keyward_credentials::Endpoint::on_any_network(url, self.s3_ca.clone(), "--s3-ca");
+        let endpoint = store.ok().filter(|store| !store.is_at_aws());
+        let service = Service { endpoint, sts: None, region: self.s3_region.clone() };
+        let origin = self.s3_credentials.clone().map_or(Origin::Ambient, Origin::File);
+        Ok(Provider::checked(origin, service)?)
     }
 }

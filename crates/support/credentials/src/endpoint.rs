@@ -1,17 +1,15 @@
-//! Sends one request to an AWS service, on a new connection. So each probe checks the name and the
-//! certificate as the next start will.
+//! Sends one request to an AWS service, on a new connection. So each probe of a root checks the name
+//! and the certificate as the next start will.
 
 use std::fmt;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use hyper::body::Bytes;
-use hyper::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
-use hyper::http::{request, response};
-use hyper::{Request, Uri};
+use bytes::Bytes;
+use http::header::{CONTENT_TYPE, HOST, HeaderValue, USER_AGENT};
+use http::{Request, Uri, request, response};
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::RootError;
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
 use keyward_outgoing::{Body, Client, Limits, Reach, SendError, Server, Trust, is_untrusted};
@@ -21,18 +19,26 @@ use rustls::pki_types::ServerName;
 /// The largest body of a response.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;
 
+const INVALID: &str = "must be https://HOST[:PORT], or http:// with a loopback address";
+
 type Response = (response::Parts, Bytes);
 
-pub(super) struct Endpoint {
+/// The URL of a service, and whom to trust for it.
+#[derive(Clone)]
+pub struct Endpoint {
     authority: String,
     host: String,
     port: u16,
     has_tls: bool,
     ca_file: Option<PathBuf>,
+    /// What a user calls `ca_file`.
+    ca_setting: &'static str,
+    agent: &'static str,
 }
 
 /// Makes a text of the service fit for a message. Some errors quote the request.
-pub(super) fn shown(text: &str, secrets: &[&str]) -> String {
+#[must_use]
+pub fn shown(text: &str, secrets: &[&str]) -> String {
     let text = secrets.iter().fold(text.to_owned(), |text, it| text.replace(it, "[secret]"));
     text.chars().take(300).map(|c| if c.is_control() { ' ' } else { c }).collect()
 }
@@ -44,8 +50,25 @@ fn tls_config(ca_file: Option<&Path>) -> Result<ClientConfig, String> {
 
 impl Endpoint {
     /// The error does not quote the URL, which may contain a password.
-    pub fn new(url: &str, ca_file: Option<PathBuf>) -> Result<Self, &'static str> {
-        const INVALID: &str = "must be https://HOST[:PORT], or http:// with a loopback address";
+    pub fn new(
+        url: &str,
+        ca_file: Option<PathBuf>,
+        ca_setting: &'static str,
+    ) -> Result<Self, &'static str> {
+        let endpoint = Self::on_any_network(url, ca_file, ca_setting)?;
+        let is_loopback = endpoint.host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
+        match endpoint.has_tls || is_loopback || endpoint.host == "localhost" {
+            true => Ok(endpoint),
+            false => Err(INVALID),
+        }
+    }
+
+    /// Like [`Self::new`], for a URL that the user has allowed to lack TLS.
+    pub fn on_any_network(
+        url: &str,
+        ca_file: Option<PathBuf>,
+        ca_setting: &'static str,
+    ) -> Result<Self, &'static str> {
         let uri: Uri = url.parse().map_err(|_| INVALID)?;
         let (Some(scheme @ ("http" | "https")), Some(authority), "/", None) =
             (uri.scheme_str(), uri.authority(), uri.path(), uri.query())
@@ -54,28 +77,40 @@ impl Endpoint {
         };
         let (has_tls, name, port) = (scheme == "https", authority.host(), authority.port_u16());
         let host = name.trim_matches(['[', ']']);
-        let is_loopback = host.parse().is_ok_and(|address: IpAddr| address.is_loopback());
         if authority.as_str() != port.map_or(name.to_owned(), |port| format!("{name}:{port}"))
             || ServerName::try_from(host).is_err()
-            || !(has_tls || is_loopback)
         {
             return Err(INVALID);
         }
         let port = port.unwrap_or(if has_tls { 443 } else { 80 });
-        Ok(Self { authority: authority.to_string(), host: host.to_owned(), port, has_tls, ca_file })
+        let (authority, host) = (authority.to_string(), host.to_owned());
+        let agent = concat!("keyward/", env!("CARGO_PKG_VERSION"));
+        Ok(Self { authority, host, port, has_tls, ca_file, ca_setting, agent })
     }
 
+    /// Sets the header `User-Agent`.
+    #[must_use]
+    pub fn with_agent(self, agent: &'static str) -> Self {
+        Self { agent, ..self }
+    }
+
+    /// Returns whether the service is at AWS.
+    #[must_use]
+    pub fn is_at_aws(&self) -> bool {
+        [".amazonaws.com", ".amazonaws.com.cn", ".api.aws"].iter().any(|it| self.host.ends_with(it))
+    }
+
+    /// Returns the head of a request.
     pub fn head(&self, content_type: &'static str) -> request::Builder {
         Request::post("/").header(HOST, &self.authority).header(CONTENT_TYPE, content_type)
     }
 
     /// The caller sets the timeout.
-    pub async fn send(&self, mut head: request::Parts, body: Bytes) -> Result<Response, RootError> {
+    pub async fn send(&self, mut head: request::Parts, body: Bytes) -> Result<Response, String> {
         // Not signed, since proxies change it.
-        let agent = concat!("keyward-root/", env!("CARGO_PKG_VERSION"));
-        head.headers.insert(USER_AGENT, HeaderValue::from_static(agent));
+        head.headers.insert(USER_AGENT, HeaderValue::from_static(self.agent));
         let sent = self.try_send(Request::from_parts(head, keyward_outgoing::body(body))).await;
-        sent.map_err(|why| RootError::Unavailable(format!("{self}: {why}")))
+        sent.map_err(|why| format!("{self}: {why}"))
     }
 
     async fn try_send(&self, request: Request<Body>) -> Result<Response, String> {
@@ -88,8 +123,9 @@ impl Endpoint {
         let sent = Client::new(server, Limits::USUAL).send(request).await;
         let mut reply = sent.map_err(|error| match error {
             SendError::Open(error) if is_untrusted(&error) => format!(
-                "its certificate is not trusted: set ca_file to its authority, and use a name \
-                 that it has ({error})"
+                "its certificate is not trusted: set {} to its authority, and use a name that it \
+                 has ({error})",
+                self.ca_setting
             ),
             SendError::Http(error) => invalid(&error),
             error => format!("no connection ({error}): check the URL, and that the service runs"),
@@ -116,10 +152,10 @@ mod tests {
     #[test]
     fn only_a_loopback_address_may_lack_tls() {
         for url in ["https://kms.example", "https://[::1]:7443/", "http://127.0.0.1:7443"] {
-            assert!(Endpoint::new(url, None).is_ok(), "{url}");
+            assert!(Endpoint::new(url, None, "").is_ok(), "{url}");
         }
         for url in ["http://kms.example", "kms.example", "https://a:b@kms.example", "https://a/b"] {
-            assert!(Endpoint::new(url, None).is_err(), "{url}");
+            assert!(Endpoint::new(url, None, "").is_err(), "{url}");
         }
     }
 }
