@@ -1,9 +1,13 @@
 """`keyward quota fit` (docs/test/quota-planning.md)."""
 
+import csv
 import gzip
+import io
 import json
 import subprocess
 
+import aws_encryption_sdk
+import botocore.session
 import pytest
 from support import ROOT
 from trail_samples import ACCOUNT, calls, event, write
@@ -80,7 +84,9 @@ def test_it_says_who_is_throttled_when_and_its_advice_holds(fit, tmp_path):
     page = (tmp_path / "fit.html").read_text()
     assert "role/<b>" not in page and "role/&lt;b&gt;" in page and page.count("<svg") == 2
     growth = report["Quotas"][0]["Growth"]
-    fit(log, f"--scale={growth * 0.99}", quotas=quotas)
+    # Only the burst saves these calls, and the log does not show when in their second they came.
+    report = fit(log, f"--scale={growth * 0.99}", quotas=quotas, status=1)
+    assert (report["Verdict"], report["Throttled"]) == ("Unknown", 0) and "at once" in report["Summary"]
     fit(log, f"--scale={growth * 1.02}", quotas=quotas, status=1)
     fit(log, "--throttled-max=36%", quotas=quotas)
     fit(log, quotas=f"{EACH}per_second = {report['Principals'][0]['SuggestedPerSecond']}")
@@ -110,7 +116,7 @@ def test_the_quotas_of_aws_count_each_second_by_itself(fit, quotas):
     assert fit(signs(1000) + signs(500, errorCode="ThrottlingException"), option, status=1)["Throttled"] == 500
     unexplained = signs(99) + signs(1, errorCode="ThrottlingException")
     assert fit(unexplained, option, status=1)["Verdict"] == "Unknown"
-    fit(unexplained, option, "--throttled-max=1%")
+    assert fit(unexplained, option, "--throttled-max=1%", status=1)["Verdict"] == "Unknown"
     fit(unexplained, quotas=EACH + "per_second = 500")
 
 
@@ -164,3 +170,131 @@ def test_what_is_in_doubt_does_not_pass_in_silence(fit, tmp_path):
     assert [(one["Covers"], one["Peak"]) for one in report["Quotas"]] == [("rsa-crypto", 2)]
     assert "us-wset-1" in report["Notes"][0] and "111122223334" in report["Notes"][1]
     assert "among the logs" in fit(log, "--save=log.json", status=2)
+
+
+def hive(value):
+    """Returns a value as Athena and CloudTrail Lake show a structure."""
+    if isinstance(value, dict):
+        return "{" + ", ".join(f"{name.lower()}={hive(one)}" for name, one in value.items()) + "}"
+    if isinstance(value, list):
+        return "[" + ", ".join(map(hive, value)) + "]"
+    return "null" if value is None else str(value)
+
+
+def as_csv(rows):
+    text = io.StringIO()
+    writer = csv.DictWriter(text, rows[0], quoting=csv.QUOTE_ALL)
+    writer.writeheader()
+    writer.writerows(rows)
+    return text.getvalue()
+
+
+def exports(events):
+    texts = [json.dumps(one) for one in events]
+    athena = [
+        {name.lower(): json.dumps(value) if name == "requestParameters" else hive(value) for name, value in one.items()}
+        for one in events
+    ]
+    lake = [
+        {name: hive(value) for name, value in one.items()}
+        | {"eventTime": one["eventTime"].replace("T", " ")[:-1] + ".000"}
+        for one in events
+    ]
+    rows = [
+        {"Data": [{"VarCharValue": cell} for cell in row]} for row in [athena[0], *(one.values() for one in athena)]
+    ]
+    messages = [{"timestamp": 1, "message": text} for text in texts]
+    bridged = [{"version": "0", "detail-type": "AWS API Call", "resources": ["a"], "detail": one} for one in events]
+    insights = [[{"field": "@timestamp", "value": "1"}, {"field": "@message", "value": text}] for text in texts]
+    documents = {
+        "Athena's API": {"ResultSet": {"Rows": rows, "ResultSetMetadata": {}}, "UpdateCount": 0},
+        "Lake's API": {
+            "QueryStatus": "FINISHED",
+            "QueryResultRows": [[{name: value} for name, value in one.items()] for one in lake],
+        },
+        "filter-log-events": {"events": messages, "searchedLogStreams": []},
+        "a subscription": {"messageType": "DATA_MESSAGE", "owner": ACCOUNT, "logEvents": messages},
+        "Insights' API": {"results": insights, "statistics": {"recordsMatched": len(texts)}, "status": "Complete"},
+        "Insights' JSON": [{"@timestamp": "1", "@message": one} for one in events],
+        "a query of the CLI": texts,
+        "a query with columns": [[text] for text in texts],
+        "another zone": [one | {"eventTime": one["eventTime"].replace("Z", "+0000")} for one in events],
+    }
+    header, first, *others = as_csv(athena).splitlines()
+    return {name: json.dumps(document, indent=1) for name, document in documents.items()} | {
+        "Athena's CSV": "\n".join([header, first, "  ", *others]),
+        "Athena's UNLOAD": "\n".join(json.dumps(one) for one in athena),
+        "Lake's CSV": as_csv(lake),
+        "Insights' CSV": as_csv([{"@timestamp": "1", "@message": text} for text in texts]),
+        "an export of CloudWatch Logs": "".join(f"2026-11-02T12:03:00.000Z {text}\n" for text in texts),
+        "EventBridge": "".join(map(json.dumps, bridged)),
+        "EventBridge in CloudWatch Logs": json.dumps({"events": [{"message": json.dumps(one)} for one in bridged]}),
+        "the CLI's text": "\t".join(texts),
+    }
+
+
+def test_every_export_gives_the_report_of_the_delivered_log(fit, tmp_path):
+    events = calls([3, 7], name="Sign", requestParameters={"signingAlgorithm": "ECDSA_SHA_256"})
+    events += [*calls([2], role="other"), event(0, eventSource="s3.amazonaws.com")]
+    expected = fit(events)
+    for name, text in exports(events).items():
+        (tmp_path / "export").write_text(text)
+        assert fit("export") == expected, name
+
+
+def test_a_query_that_was_cut_short_does_not_fit(fit, tmp_path):
+    rows = [[{"field": "@message", "value": json.dumps(event(0))}]]
+    for document in [
+        {"results": rows, "statistics": {"recordsMatched": 20_000.0}},
+        {"results": rows, "status": "Running"},
+        {"events": [{"message": json.dumps(event(0))}], "nextToken": "more"},
+    ]:
+        (tmp_path / "export").write_text(json.dumps(document))
+        assert fit("export", status=1)["Verdict"] == "Unknown"
+    (tmp_path / "export").write_bytes(b"PAR1\x15\x04")
+    assert "1 of 1 files could not be read" in fit("export", status=1)
+
+
+def test_calls_of_unknown_keys_fit_only_if_they_fit_either_way(fit):
+    fit(calls([1000], requestParameters=None))
+    assert "requestParameters" in fit(calls([1001], requestParameters=None), status=1)["Summary"]
+
+
+def test_every_region_of_botocore_is_known_and_any_other_has_the_default(fit):
+    partitions = botocore.session.Session().get_data("partitions")["partitions"]
+    regions = [name for partition in partitions for name in partition["regions"] if not name.endswith("-global")]
+    report = fit([event(0, awsRegion=name) for name in [*regions, "mars-north-1"]])
+    assert [note for note in report["Notes"] if "not known" in note] == [
+        "These Regions have AWS's default quotas, since they are not known: mars-north-1."
+    ]
+    assert {one["Region"]: one["Limit"] for one in report["Quotas"]}["mars-north-1"] == 10_000
+    for partition in partitions:
+        arn = f"arn:{partition['id']}:iam::{ACCOUNT}:user/app"
+        quota = f"[[quota]]\nscope = 'principal'\nholder = '{arn}'\nper_day = 1"
+        assert fit(calls([2], userIdentity={"arn": arn}), quotas=quota, status=1)["Throttled"] == 1
+
+
+def test_china_admits_one_large_key_pair_in_ten_seconds(fit):
+    pair = {"name": "GenerateDataKeyPair", "awsRegion": "cn-north-1", "requestParameters": {"keyPairSpec": "RSA_4096"}}
+    assert fit([event(second, **pair) for second in [0, 9, 10, 20]], status=1)["Throttled"] == 1
+
+
+def test_the_cache_of_the_encryption_sdk_saves_what_is_predicted(fit, regions, boto_kms):
+    sdk = aws_encryption_sdk.EncryptionSDKClient()
+
+    def work(is_cached):
+        key = boto_kms.create_key()["KeyMetadata"]["Arn"]
+        keys = {"key_provider": aws_encryption_sdk.StrictAwsKmsMasterKeyProvider(key_ids=[key])}
+        if is_cached:
+            cache = aws_encryption_sdk.LocalCryptoMaterialsCache(100)
+            manager = aws_encryption_sdk.CachingCryptoMaterialsManager
+            keys = {"materials_manager": manager(master_key_provider=keys["key_provider"], cache=cache, max_age=600.0)}
+        for number in range(50):
+            message, _ = sdk.encrypt(source=b"x", encryption_context={"tenant": str(number % 5)}, **keys)
+            sdk.decrypt(source=message, **keys)
+        query = ["audit", "query", "--key-id", key, "--limit=200", "--output=json"]
+        found = [json.loads(regions.keyward(*query, "--event", name)) for name in ["GenerateDataKey", "Decrypt"]]
+        return [one for page in found for one in page["Events"]]
+
+    scenarios = fit(work(False), "--cache-data-keys=10m")["Scenarios"]
+    assert [one["Calls"] for one in scenarios] == [100, len(work(True))]

@@ -24,7 +24,9 @@ const MIDDLE: &[&str] = &[
     "eu-central-1",
     "eu-west-2",
 ];
-/// Regions with 10,000 calls per second.
+/// Symmetric cryptographic calls per second in all other Regions.
+const DEFAULT_RATE: u64 = 10_000;
+/// The other Regions that botocore knows.
 const SMALL: &[&str] = &[
     "af-south-1",
     "ap-east-1",
@@ -36,23 +38,34 @@ const SMALL: &[&str] = &[
     "ap-southeast-3",
     "ap-southeast-4",
     "ap-southeast-5",
+    "ap-southeast-6",
     "ap-southeast-7",
     "ca-central-1",
     "ca-west-1",
     "cn-north-1",
     "cn-northwest-1",
     "eu-central-2",
+    "eu-isoe-west-1",
     "eu-north-1",
     "eu-south-1",
     "eu-south-2",
     "eu-west-3",
+    "eusc-de-east-1",
     "il-central-1",
     "me-central-1",
     "me-south-1",
+    "me-west-1",
     "mx-central-1",
     "sa-east-1",
+    "sa-west-1",
     "us-gov-east-1",
     "us-gov-west-1",
+    "us-iso-east-1",
+    "us-iso-west-1",
+    "us-isob-east-1",
+    "us-isob-west-1",
+    "us-isof-east-1",
+    "us-isof-south-1",
     "us-west-1",
 ];
 
@@ -76,7 +89,7 @@ pub struct ProfileError(pub String);
 impl Profile {
     /// Returns all profiles, those with the largest quotas first.
     pub fn all() -> impl Iterator<Item = Self> {
-        [(LARGE, 100_000), (MIDDLE, 20_000), (SMALL, 10_000)].into_iter().flat_map(
+        [(LARGE, 100_000), (MIDDLE, 20_000), (SMALL, DEFAULT_RATE)].into_iter().flat_map(
             |(regions, symmetric)| {
                 regions
                     .iter()
@@ -92,18 +105,37 @@ impl Profile {
             .ok_or_else(|| ProfileError(name.to_owned()))
     }
 
+    /// Returns the profile of a Region, and whether AWS is known to have it. Any other gets AWS's defaults.
+    #[must_use]
+    pub fn of_region(region: &str) -> (Self, bool) {
+        let name = format!("{PREFIX}{region}");
+        Self::named(&name).map_or((Self { name, symmetric: DEFAULT_RATE }, false), |it| (it, true))
+    }
+
     /// Returns the quotas: one per pool for each account, and one for each custom key store. The
     /// burst is the limit per second.
     pub fn quotas(&self) -> impl Iterator<Item = Quota> + '_ {
         let of_accounts = Pool::all()
-            .filter_map(|pool| Some((Scope::EachAccount, Covers::Pool(pool), self.rate(pool)?)));
-        let of_stores = (Scope::EachKeyStore, Covers::All, KEY_STORE_RATE);
-        of_accounts.chain([of_stores]).map(|(scope, covers, rate)| Quota {
+            .filter_map(|pool| Some((Scope::EachAccount, Covers::Pool(pool), self.limit(pool)?)));
+        let of_stores =
+            (Scope::EachKeyStore, Covers::All, Limit::new(Window::Second, KEY_STORE_RATE, None));
+        of_accounts.chain([of_stores]).map(|(scope, covers, limit)| Quota {
             name: QuotaName { scope, covers },
-            limits: vec![Limit { window: Window::Second, limit: rate, burst: rate }],
+            limits: vec![limit],
             profile: Some(self.name.clone()),
             revision: 0,
         })
+    }
+
+    /// A rate below one call a second becomes a limit for a minute.
+    fn limit(&self, pool: Pool) -> Option<Limit> {
+        let (window, calls) = match (self.name.starts_with("aws-cn-"), pool) {
+            (true, Pool::DataKeyPair(KeySpec::Rsa2048)) => (Window::Second, 1),
+            (true, Pool::DataKeyPair(KeySpec::Rsa3072)) => (Window::Minute, 30),
+            (true, Pool::DataKeyPair(KeySpec::Rsa4096)) => (Window::Minute, 6),
+            _ => (Window::Second, self.rate(pool)?),
+        };
+        Some(Limit::new(window, calls, None))
     }
 
     /// Returns the calls per second. `None` for operations that AWS does not have, or that have no

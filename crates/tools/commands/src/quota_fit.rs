@@ -83,6 +83,7 @@ impl FitArgs {
             match source.as_str() {
                 "aws" => quotas.has_aws_defaults = true,
                 "region" => {
+                    quotas.are_in_force = true;
                     let listed =
                         list_quotas(&connect.operator()?).await?.into_iter().map(from_proto);
                     quotas.add(listed.collect::<Result<Vec<_>, _>>().map_err(Failure::new)?);

@@ -9,7 +9,7 @@ use keyward_quota::Pool;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
+use time::format_description::well_known::{Iso8601, Rfc3339};
 
 pub(crate) const KMS: &str = "kms.amazonaws.com";
 
@@ -119,11 +119,28 @@ impl Identity<'_> {
     }
 }
 
+/// Reads a time as queries write it: with a space, with `+0000` or `UTC`, or without a zone.
+fn other_time(written: &str) -> Option<OffsetDateTime> {
+    let (date, time) = written.trim_end_matches("UTC").trim().split_once(['T', ' '])?;
+    let (time, zone) = time.split_at(time.find(['+', '-', 'Z']).unwrap_or(time.len()));
+    let zone = match zone.len() {
+        0 => "Z".to_owned(),
+        5 => format!("{}:{}", zone.get(..3)?, zone.get(3..)?),
+        _ => zone.to_owned(),
+    };
+    OffsetDateTime::parse(&format!("{date}T{}{zone}", time.trim()), &Iso8601::DEFAULT).ok()
+}
+
 impl<'a> Event<'a> {
+    /// Returns whether a Keyward node has written the event.
+    pub fn is_of_keyward(&self) -> bool {
+        self.additional_event_data.as_ref().is_some_and(|it| it.keyward.is_some())
+    }
+
     /// Returns the second since 1970, and the millisecond if the event has it.
     pub fn time(&self) -> Option<(u32, Option<u16>)> {
         let written = text(&self.event_time)?;
-        let time = OffsetDateTime::parse(written, &Rfc3339).ok()?;
+        let time = OffsetDateTime::parse(written, &Rfc3339).ok().or_else(|| other_time(written))?;
         let own = self.additional_event_data.as_ref().and_then(|it| it.keyward.as_ref());
         // Some tools add ".000" to CloudTrail's whole seconds.
         let fraction = Some(time.millisecond()).filter(|ms| *ms > 0 || own.is_some());
@@ -160,6 +177,16 @@ impl<'a> Event<'a> {
 
     pub fn context(&self) -> Option<&BTreeMap<Text<'a>, Member<'a>>> {
         self.request_parameters.as_ref()?.encryption_context.as_ref()
+    }
+
+    /// Returns the context by which the Encryption SDK finds a cached key. It adds a public key to the
+    /// context only when it asks KMS.
+    pub fn cached_context(&self) -> Vec<(&Text<'a>, &Member<'a>)> {
+        self.context()
+            .into_iter()
+            .flatten()
+            .filter(|(key, _)| key.0 != "aws-crypto-public-key")
+            .collect()
     }
 
     /// Returns the bucket, if S3 has made the call for one object. With a Bucket Key, it names none.

@@ -102,7 +102,10 @@ impl LogFiles {
                 .map(|it| format!("\n  {it}"))
                 .chain(skipped)
                 .collect();
-            return Err(FitError(format!("the logs have no call of KMS{causes}")));
+            return Err(FitError(match log.unreadable.len() {
+                0 => format!("the logs have no call of KMS{causes}"),
+                count => format!("{count} of {} files could not be read{causes}", self.logs.len()),
+            }));
         }
         Ok(log)
     }
@@ -174,7 +177,11 @@ fn read_text(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
                 Input::read("as UTF-16".to_owned(), input, Kind::WIDE_LOG).and_then(|it| it.text());
             read_text(log, &mut text.map_err(io::Error::other)?.as_bytes())
         }
-        [b'{' | b'[', ..] => json::read(log, input),
+        [b'{' | b'[', ..] | [b'"', b'{', ..] => json::read(log, input),
+        line if json::is_timed_line(line) => json::read(log, input),
+        [b'P', b'A', b'R', b'1', ..] | [b'O', b'R', b'C', ..] | [b'P', b'K', 3, 4, ..] => Err(
+            io::Error::other("it is Parquet, ORC, ZIP or a spreadsheet: export it as CSV or JSON"),
+        ),
         // The first line is damaged. In CSV, such a quote would be doubled.
         text if text.windows(4).any(|it| matches!(it, [b'\n', b'{', b'"', b'A'..=b'z'])) => {
             json::read(log, input)
@@ -202,6 +209,9 @@ mod tests {
         let samples = [
             format!("{event}\n{}", event.replace("2026", "2036")),
             serde_json::json!({"Events": [{"CloudTrailEvent": event}]}).to_string(),
+            serde_json::json!({"QueryResultRows": [[{"eventSource": "kms.amazonaws.com"}, {"eventName": "Sign"},
+                {"eventTime": "2026-01-02 03:04:05.000"}, {"awsRegion": "r"}, {"userIdentity": "{arn=a, b={c=d}}"}]]}).to_string(),
+            format!("2026-01-02T03:04:05.000Z {}", serde_json::json!({"detail": event})),
             "Event source,Event name,Event time,AWS region\nkms.amazonaws.com,Decrypt,2026-01-02T03:04:05Z,r\n".to_owned(),
         ];
         let mut quotas = Quotas::default();

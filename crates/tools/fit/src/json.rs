@@ -1,18 +1,26 @@
-//! Splits JSON of any size into events: one after the other, in an array, or in `Records` or `Events`.
+//! Splits JSON of any size into events: one after the other, in an array, or in the list of an API's response.
 
 use std::io::{self, Read};
 
 use serde::Deserialize;
 use serde::de::IgnoredAny;
+use serde_json::Value;
 
 use crate::event::{Event, KMS, Text};
+use crate::exports::{self, NO_EVENT};
 use crate::log::Log;
 
 const EVENT_BYTES_MAX: usize = 4 << 20;
 const READ_BYTES: usize = 256 << 10;
 const USUAL_EVENT_BYTES: usize = 3 << 10;
-/// The members of an object around events. The first two have the events.
-const OUTER_MEMBERS: [&str; 4] = ["Records", "Events", "NextToken", "ResponseMetadata"];
+/// The members with the events: of CloudTrail, CloudWatch Logs, Logs Insights, CloudTrail Lake and Athena.
+const LISTS: [&str; 7] =
+    ["Records", "Events", "events", "logEvents", "results", "QueryResultRows", "Rows"];
+/// The other members with which such an object can begin.
+const BESIDE_LISTS: &str = "NextToken nextToken nextForwardToken nextBackwardToken ResponseMetadata \
+    searchedLogStreams messageType queryLanguage statistics QueryStatus QueryStatistics ResultSet UpdateCount";
+/// The most bytes before the event in a line that CloudWatch Logs has exported.
+const LINE_PREFIX_BYTES_MAX: usize = 1024;
 
 /// Why a value was not taken. serde's own message would quote the file.
 #[derive(PartialEq)]
@@ -36,7 +44,7 @@ fn parse<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<(T, usize), Stop> {
     match values.next().ok_or(Stop::Short)? {
         Ok(value) => Ok((value, values.byte_offset())),
         Err(error) if error.is_eof() => Err(Stop::Short),
-        Err(error) if error.is_data() => Err(Stop::Invalid("this is no CloudTrail event")),
+        Err(error) if error.is_data() => Err(Stop::Invalid(NO_EVENT)),
         Err(_) => Err(Stop::Invalid("the JSON is invalid")),
     }
 }
@@ -54,24 +62,54 @@ fn parse_event(bytes: &[u8]) -> Result<(Event<'_>, usize), Stop> {
 
 /// Adds the first event, and returns its length.
 pub(crate) fn add_event(log: &mut Log, bytes: &[u8]) -> Result<usize, Stop> {
+    add_at_depth(log, bytes, 0)
+}
+
+/// Like [`add_event`], inside so many envelopes.
+pub(crate) fn add_at_depth(log: &mut Log, bytes: &[u8], depth: usize) -> Result<usize, Stop> {
     #[derive(Deserialize)]
     struct Other<'a> {
         #[serde(borrow, rename = "eventSource")]
         source: Text<'a>,
     }
     // Other services give the same members other types.
-    let (event, length) = parse_event(bytes).or_else(|stop| match parse::<Other<'_>>(bytes)? {
+    let of_other_service = |stop| match parse::<Other<'_>>(bytes)? {
         (Other { source }, length) if source.0 != KMS => {
             Ok((Event { event_source: Some(source), ..Event::default() }, length))
         }
         _ => Err(stop),
-    })?;
-    match &event.wrapped {
-        Some(inner) => add_event(log, inner.0.as_bytes()).map(drop).map_err(|stop| stop.why()),
-        None => log.add(&event),
+    };
+    let plain = bytes.starts_with(b"{").then(|| parse_event(bytes).or_else(of_other_service));
+    let (added, length) = match plain {
+        Some(Err(Stop::Short)) => return Err(Stop::Short),
+        Some(Ok((Event { wrapped: Some(inner), .. }, length))) if depth == 0 => {
+            (exports::add_text(log, &inner.0, 1), length)
+        }
+        Some(Ok((event, length)))
+            if event.event_source.is_some() || event.bookkeeping.is_some() =>
+        {
+            (log.add(&event), length)
+        }
+        _ => parse(bytes).map(|(value, length)| (exports::add(log, value, depth), length))?,
+    };
+    added.map(|()| length).map_err(Stop::Invalid)
+}
+
+/// Like [`add_event`], for a line that begins with its time.
+fn add_line(log: &mut Log, bytes: &[u8]) -> Result<usize, Stop> {
+    match bytes.iter().take(LINE_PREFIX_BYTES_MAX).position(|byte| b"{\n".contains(byte)) {
+        Some(at) if bytes[at] == b'{' => Ok(at + add_event(log, &bytes[at..])?),
+        None if bytes.len() < LINE_PREFIX_BYTES_MAX => Err(Stop::Short),
+        _ => Err(Stop::Invalid(NO_EVENT)),
     }
-    .map(|()| length)
-    .map_err(Stop::Invalid)
+}
+
+/// Returns whether a line has an event after its time.
+pub(crate) fn is_timed_line(line: &[u8]) -> bool {
+    let start = &line[..line.len().min(LINE_PREFIX_BYTES_MAX)];
+    let mut ends = start.windows(3).take_while(|it| it[0] != b'\n');
+    matches!(line, [b'1' | b'2', _, _, _, b'-', ..])
+        && ends.any(|it| matches!(it, [b' ' | b'\t', b'{', b'"']))
 }
 
 struct Stream<'a> {
@@ -87,10 +125,11 @@ pub(crate) fn read(log: &mut Log, input: &mut dyn Read) -> io::Result<()> {
     let mut result = Ok(());
     while let Some(first) = stream.peek()? {
         match first {
-            b'[' => stream.array(log)?,
-            b'{' if stream.is_outer()? => stream.outer(log)?,
+            b'[' => drop(stream.array(log)?),
+            b'{' if stream.is_outer()? => stream.outer(log, false)?,
             _ => {
-                if let Err(stop) = stream.try_take(|bytes| add_event(log, bytes))? {
+                let add = if first.is_ascii_digit() { add_line } else { add_event };
+                if let Err(stop) = stream.try_take(|bytes| add(log, bytes))? {
                     result = result.and(Err(stream.error(stop.why())));
                     log.skip("damaged places", 1);
                     stream.skip_event()?;
@@ -127,10 +166,11 @@ impl Stream<'_> {
         }
     }
 
-    /// Goes to the next line that begins with an object.
+    /// Goes to the next line that begins with an object, or with a year.
     fn skip_event(&mut self) -> io::Result<()> {
         loop {
-            if let Some(found) = self.buffer[self.at..].windows(2).position(|two| two == b"\n{") {
+            let mut pairs = self.buffer[self.at..].windows(2);
+            if let Some(found) = pairs.position(|two| matches!(two, [b'\n', b'{' | b'2'])) {
                 self.at += found;
                 return Ok(());
             }
@@ -170,15 +210,17 @@ impl Stream<'_> {
     fn is_outer(&mut self) -> io::Result<bool> {
         let mut is_outer = false;
         let read = self.try_take(|bytes| {
-            is_outer = OUTER_MEMBERS.contains(&&*parse::<Text<'_>>(&bytes[1..])?.0.0);
+            let (Text(name), _) = parse(&bytes[1..])?;
+            is_outer = LISTS.into_iter().chain(BESIDE_LISTS.split(' ')).any(|it| it == name);
             Ok(0)
         })?;
         Ok(read.is_ok() && is_outer)
     }
 
-    fn outer(&mut self, log: &mut Log) -> io::Result<()> {
+    fn outer(&mut self, log: &mut Log, is_inner: bool) -> io::Result<()> {
         self.at += 1;
         let (mut name, mut is_page, mut has_next) = (String::new(), false, false);
+        let (mut rows, mut matched) = (0, 0.0);
         while self.peek()? != Some(b'}') {
             self.take(|bytes| {
                 let length;
@@ -186,26 +228,45 @@ impl Stream<'_> {
                 Ok(length)
             })?;
             let first = self.peek()?;
-            is_page |= name == "Events";
-            has_next |= name == "NextToken" && first == Some(b'"');
-            match (OUTER_MEMBERS[..2].contains(&&*name), first) {
-                (true, Some(b'[')) => self.array(log)?,
-                (true, _) => return Err(self.error("the events are no array")),
-                (false, _) => self.take(|bytes| Ok(parse::<IgnoredAny>(bytes)?.1))?,
+            is_page |= ["Events", "events", "QueryResultRows", "ResultSet"].contains(&&*name);
+            has_next |= name.eq_ignore_ascii_case("NextToken") && first == Some(b'"');
+            match (&*name, first) {
+                (list, Some(b'[')) if LISTS.contains(&list) => rows += self.array(log)?,
+                (list, _) if LISTS.contains(&list) => {
+                    return Err(self.error("the events are no array"));
+                }
+                ("ResultSet", Some(b'{')) if !is_inner => self.outer(log, true)?,
+                ("status" | "QueryStatus" | "statistics", _) => self.take(|bytes| {
+                    let (value, length) = parse::<Value>(bytes)?;
+                    matched = value["recordsMatched"].as_f64().unwrap_or(matched);
+                    match value.as_str() {
+                        None | Some("Complete" | "FINISHED") => Ok(length),
+                        Some(_) => Err(Stop::Invalid("the query had not finished")),
+                    }
+                })?,
+                _ => self.take(|bytes| Ok(parse::<IgnoredAny>(bytes)?.1))?,
             }
         }
         self.at += 1;
         log.has_last_page = log.has_last_page.max(is_page.then_some(!has_next));
-        Ok(())
+        match matched > rows as f64 {
+            true => Err(io::Error::other(format!(
+                "it has {rows} of the {matched} events that the query has found"
+            ))),
+            false => Ok(()),
+        }
     }
 
-    fn array(&mut self, log: &mut Log) -> io::Result<()> {
+    /// Returns the number of items.
+    fn array(&mut self, log: &mut Log) -> io::Result<u64> {
+        let mut items = 0;
         self.at += 1;
         while self.peek()? != Some(b']') {
             self.take(|bytes| add_event(log, bytes))?;
+            items += 1;
         }
         self.at += 1;
-        Ok(())
+        Ok(items)
     }
 }
 
@@ -234,7 +295,7 @@ mod tests {
             let (mut log, (head, mut rest)) = (Log::default(), text.as_bytes().split_at(cut + 1));
             let mut stream = Stream { input: &mut rest, buffer: head.into(), at: 0, passed: 0 };
             assert!(stream.is_outer().unwrap());
-            stream.outer(&mut log).unwrap();
+            stream.outer(&mut log, false).unwrap();
             assert_eq!(log.skipped["events of other services"], 1);
             assert!(
                 cut == 0 || read(&mut log, &mut &head[..cut]).is_err(),

@@ -1,12 +1,14 @@
 //! Whether the calls in a log fit a set of quotas. It needs no Region.
 //!
 //! # Files
-//! * `files.rs` finds and opens the logs. `json.rs` and `table.rs` split them into events (`event.rs`).
+//! * `files.rs` finds and opens the logs. `json.rs` and `table.rs` split them into events (`event.rs`),
+//!   and `exports.rs` takes those out of the forms of other services.
 //! * `log.rs` keeps the calls, in 20 bytes each. `what_if.rs` changes them.
 //! * `quotas.rs` says which limits apply, and `limiter.rs` runs the calls through them.
-//! * `report.rs` has the results, and `page.rs` draws them.
+//! * `verdict.rs` judges, `report.rs` has the results, and `page.rs` draws them.
 
 mod event;
+mod exports;
 mod files;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
@@ -18,12 +20,14 @@ mod page;
 mod quotas;
 mod report;
 mod table;
+mod verdict;
 mod what_if;
 
 pub use files::LogFiles;
 pub use log::{Log, Selection, Source};
 pub use quotas::Quotas;
-pub use report::{FitReport, Section, Verdict};
+pub use report::{FitReport, Section};
+pub use verdict::Verdict;
 pub use what_if::{Arrival, Traffic, WhatIf};
 
 /// Why nothing can be judged, and what to do.

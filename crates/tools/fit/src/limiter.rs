@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyward_quota::{Covers, Limit, RateCell, Share, TakeResult, Window};
+use keyward_quota::{Covers, Limit, Pool, RateCell, Share, TakeResult, Window};
 
-use crate::quotas::Counting;
+use crate::quotas::{Counting, as_holder};
 use crate::what_if::{Arrival, Carry, Traffic};
-use crate::{FitError, Quotas};
+use crate::{Quotas, Source};
 
 /// A cell counts ticks for about two years, and a log can be longer.
 const CELL_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
@@ -26,9 +26,9 @@ pub(crate) struct Peak {
 }
 
 impl Peak {
-    /// Returns the calls in the present window.
-    pub fn add(&mut self, window: Window, at: Duration, calls: u64) -> u64 {
-        let began = at.as_secs() / window.seconds() * window.seconds();
+    /// Returns the calls in the present window of so many seconds.
+    pub fn add(&mut self, seconds: u64, at: Duration, calls: u64) -> u64 {
+        let began = at.as_secs() / seconds * seconds;
         if began != self.window {
             (self.window, self.count) = (began, 0);
         }
@@ -78,6 +78,8 @@ pub(crate) struct Bucket<'a> {
     pub holder: String,
     pub covers: Covers,
     pub limit: Limit,
+    /// The length of the window.
+    pub seconds: u64,
     pub counting: Counting,
     pub demand: Peak,
     pub refusals: BTreeMap<&'a str, Refusals>,
@@ -86,15 +88,23 @@ pub(crate) struct Bucket<'a> {
 }
 
 impl Bucket<'_> {
+    /// Returns the name of the window.
+    pub fn window(&self) -> String {
+        match self.seconds == self.limit.window.seconds() {
+            true => self.limit.window.name().to_owned(),
+            false => format!("{} seconds", self.seconds),
+        }
+    }
+
     fn available(&mut self, now: Duration) -> u64 {
         match &mut self.rate {
             Some(rate) => rate.cell(now).milli_tokens(now) / 1000,
-            None => self.limit.limit - self.admitted.add(self.limit.window, now, 0),
+            None => self.limit.limit - self.admitted.add(self.seconds, now, 0),
         }
     }
 
     fn admit(&mut self, calls: u64, now: Duration) {
-        self.admitted.add(self.limit.window, now, calls);
+        self.admitted.add(self.seconds, now, calls);
         if let Some(rate) = &mut self.rate {
             rate.cell(now).take(calls, now);
         }
@@ -113,21 +123,28 @@ pub(crate) struct Limiter<'a> {
 }
 
 impl<'a> Limiter<'a> {
-    pub fn run(traffic: &'a Traffic<'a>, quotas: &Quotas) -> Result<Self, FitError> {
-        let mut this = Self::new(traffic, quotas)?;
-        traffic.arrivals().for_each(|arrival| this.offer(arrival));
-        Ok(this)
+    pub fn run(traffic: &'a Traffic<'a>, quotas: &Quotas) -> Self {
+        Self::run_in_pools(traffic, quotas, |source| source.pool)
     }
 
-    fn new(traffic: &'a Traffic<'a>, quotas: &Quotas) -> Result<Self, FitError> {
+    /// Like [`Self::run`], with another guess at the pools.
+    pub fn run_in_pools(
+        traffic: &'a Traffic<'a>,
+        quotas: &Quotas,
+        pool: fn(&Source) -> Pool,
+    ) -> Self {
+        let mut this = Self::new(traffic, quotas, pool);
+        traffic.arrivals().for_each(|arrival| this.offer(arrival));
+        this
+    }
+
+    fn new(traffic: &'a Traffic<'a>, quotas: &Quotas, pool: fn(&Source) -> Pool) -> Self {
         let (mut buckets, mut routes) = (Vec::new(), Vec::new());
         let (mut regions, mut known) = (BTreeMap::new(), BTreeMap::new());
         for source in &traffic.log.sources {
             let region = traffic.what_if.serving_region(&source.region);
-            if !regions.contains_key(region) {
-                regions.insert(region, quotas.in_region(region)?);
-            }
-            let (limits, mut route) = (&regions[region], Vec::new());
+            let limits = regions.entry(region).or_insert_with(|| quotas.in_region(region));
+            let mut route = Vec::new();
             let holders = [
                 ("principal", "each-principal", Some(&source.principal)),
                 ("account", "each-account", Some(&source.account)),
@@ -135,12 +152,19 @@ impl<'a> Limiter<'a> {
             ];
             for (kind, each, name) in holders {
                 let Some(name) = name else { continue };
-                for covers in [Covers::Pool(source.pool), Covers::All] {
+                for covers in [Covers::Pool(pool(source)), Covers::All] {
                     let found = limits
-                        .get(&(kind, Some(name.clone()), covers))
+                        .get(&(kind, Some(as_holder(name)), covers))
                         .or_else(|| limits.get(&(each, None, covers)));
                     let Some(&(ref found, counting)) = found else { continue };
                     for &limit in found {
+                        // For a rate below 1, AWS admits one call in each longer interval.
+                        let (limit, seconds) = match (counting, limit.window) {
+                            (Counting::Aws, Window::Minute) => {
+                                (Limit { limit: 1, ..limit }, 60 / limit.limit)
+                            }
+                            _ => (limit, limit.window.seconds()),
+                        };
                         route.push(
                             *known
                                 .entry((region, kind, name, covers, limit.window))
@@ -151,6 +175,7 @@ impl<'a> Limiter<'a> {
                                         holder: format!("{kind} {name}"),
                                         covers,
                                         limit,
+                                        seconds,
                                         counting,
                                         demand,
                                         refusals,
@@ -165,7 +190,7 @@ impl<'a> Limiter<'a> {
             }
             routes.push(route);
         }
-        Ok(Self { traffic, buckets, calls: vec![0; routes.len()], routes, throttled: 0 })
+        Self { traffic, buckets, calls: vec![0; routes.len()], routes, throttled: 0 }
     }
 
     /// A call that one quota throttles takes no token of the others.
@@ -173,7 +198,7 @@ impl<'a> Limiter<'a> {
         let mut admitted = calls;
         for index in &self.routes[source] {
             let bucket = &mut self.buckets[*index];
-            bucket.demand.add(bucket.limit.window, at, calls);
+            bucket.demand.add(bucket.seconds, at, calls);
             let refused = admitted.saturating_sub(bucket.available(at));
             if refused > 0 {
                 let first = Refusals { calls: 0, seconds: [at.as_secs(); 2] };
@@ -189,16 +214,6 @@ impl<'a> Limiter<'a> {
         self.routes[source].iter().for_each(|index| self.buckets[*index].admit(admitted, at));
         self.calls[source] += calls;
         self.throttled += calls - admitted;
-    }
-
-    /// Returns how many calls under AWS's quotas were throttled when they were logged.
-    pub fn throttled_in_log(&self) -> u64 {
-        let is_of_aws = |at: &usize| self.buckets[*at].counting == Counting::Aws;
-        let sources = self.traffic.log.sources.iter().zip(&self.routes).zip(&self.calls);
-        sources
-            .filter(|((source, route), _)| source.was_throttled && route.iter().any(is_of_aws))
-            .map(|(_, calls)| calls)
-            .sum()
     }
 
     /// Calls `visit` for each arrival at each of its buckets.

@@ -46,7 +46,10 @@ pub struct Source {
     pub pool: Pool,
     pub(crate) saving: Saving,
     pub(crate) is_pool_guessed: bool,
+    /// Whether no other call of the principal shows the kind of its key.
+    pub(crate) is_pool_open: bool,
     pub(crate) was_throttled: bool,
+    pub(crate) is_of_keyward: bool,
     has_arn: bool,
 }
 
@@ -78,10 +81,12 @@ pub struct Log {
     pub(crate) calls: Vec<Call>,
     /// Whether calls were left out that would have counted.
     pub(crate) lacks_calls: bool,
-    /// Whether a CSV file was read.
-    pub(crate) has_table: bool,
+    /// Whether a table was read that does not say who has called.
+    pub(crate) lacks_arns: bool,
+    /// The names in the first row of Athena's result.
+    pub(crate) athena_columns: Vec<String>,
     pub(crate) has_whole_seconds: bool,
-    /// Whether a page of `lookup-events` was the last one. `None` without such pages.
+    /// Whether a page of a listing was the last one. `None` without such pages.
     pub(crate) has_last_page: Option<bool>,
     selection: Selection,
     source_by_hash: BTreeMap<u64, u32>,
@@ -167,7 +172,7 @@ impl Log {
         .to_le_bytes();
         let cache_entry = match self.sources[source as usize].saving {
             Saving::Nothing => 0,
-            Saving::DataKeyCache => hash((&identity.arn, &event.resources, event.context())),
+            Saving::DataKeyCache => hash((&identity.arn, &event.resources, event.cached_context())),
             Saving::BucketKey => hash((&identity.arn, &event.resources, event.bucket())),
         } as u32;
         if self.calls.len() == CALLS_MAX {
@@ -234,7 +239,9 @@ impl Log {
             pool,
             saving,
             is_pool_guessed: found.is_err(),
+            is_pool_open: found.is_err(),
             was_throttled,
+            is_of_keyward: event.is_of_keyward(),
             has_arn: text(&identity.arn).is_some(),
         });
         Ok(index)
@@ -248,7 +255,9 @@ impl Log {
             *pool = it.pool.max(*pool);
         }
         for it in self.sources.iter_mut().filter(|it| it.is_pool_guessed) {
-            it.pool = known.get(&(it.principal.clone(), it.operation)).copied().unwrap_or(it.pool);
+            if let Some(pool) = known.get(&(it.principal.clone(), it.operation)) {
+                (it.pool, it.is_pool_open) = (*pool, false);
+            }
         }
     }
 
@@ -256,7 +265,7 @@ impl Log {
     pub(crate) fn finish(&mut self) {
         self.improve_guesses();
         if self.has_last_page == Some(false) {
-            self.skip("further pages of lookup-events, which NextToken names", 1);
+            self.skip("further pages, which NextToken names", 1);
             self.lacks_calls = true;
         }
         let (calls, sources) = (&mut self.calls, &self.sources);

@@ -2,7 +2,6 @@
 
 use std::ops::Range;
 
-use keyward_quota::Limit;
 use keyward_report::plot::{Chart, Line, Scale, escape_html};
 use keyward_report::{html_page, html_table};
 
@@ -16,7 +15,9 @@ const ROWS_MAX: usize = 100;
 /// The demand on one bucket.
 pub(crate) struct Plot {
     title: String,
-    limit: Limit,
+    limit: u64,
+    /// Its seconds, and its name.
+    window: (u64, String),
     /// The seconds of a point: a whole number of the limit's windows.
     step: u64,
     seconds: Range<u64>,
@@ -28,14 +29,13 @@ pub(crate) fn plots(limiter: &Limiter<'_>, order: &[usize], seconds: Range<u64>)
     let shown = &order[..order.len().min(PLOTS_MAX)];
     let plot = |index: &usize| {
         let it = &limiter.buckets[*index];
-        let step = (seconds.end - seconds.start)
-            .div_ceil(POINTS_MAX)
-            .next_multiple_of(it.limit.window.seconds());
+        let step = (seconds.end - seconds.start).div_ceil(POINTS_MAX).next_multiple_of(it.seconds);
         let peaks =
             (seconds.start / step..seconds.end.div_ceil(step)).map(|_| Peak::default()).collect();
         Plot {
             title: format!("{}, {}: {}", it.region, it.holder, it.covers),
-            limit: it.limit,
+            limit: it.limit.limit,
+            window: (it.seconds, it.window()),
             step,
             seconds: seconds.clone(),
             peaks,
@@ -44,9 +44,9 @@ pub(crate) fn plots(limiter: &Limiter<'_>, order: &[usize], seconds: Range<u64>)
     let mut plots: Vec<_> = shown.iter().map(plot).collect();
     limiter.replay(|index, arrival| {
         if let Some(at) = shown.iter().position(|it| *it == index) {
-            let Plot { limit, step, peaks, .. } = &mut plots[at];
+            let Plot { window, step, peaks, .. } = &mut plots[at];
             peaks[(arrival.at.as_secs() / *step - seconds.start / *step) as usize].add(
-                limit.window,
+                window.0,
                 arrival.at,
                 arrival.calls,
             );
@@ -67,10 +67,10 @@ impl Plot {
         let steps = (start / self.step..).zip(&self.peaks);
         let points = steps
             .flat_map(|(at, peak)| [at, at + 1].map(|at| (x(at * self.step), peak.calls as f64)));
-        let limit = Line::new("the limit", [start, end].map(|at| (x(at), self.limit.limit as f64)));
+        let limit = Line::new("the limit", [start, end].map(|at| (x(at), self.limit as f64)));
         let lines = vec![Line::new("peak demand", points), Line { dashed: true, ..limit }];
         let (x_name, y_name) =
-            (&format!("{unit} after {since}"), &format!("calls a {}", self.limit.window));
+            (&format!("{unit} after {since}"), &format!("calls per {}", self.window.1));
         format!(
             "<h2>{}</h2>{}",
             escape_html(&self.title),

@@ -8,7 +8,7 @@ use keyward_quota::{Covers, Limit, Profile, Quota, QuotaName, Scope, Window};
 use serde::Deserialize;
 use toml::Spanned;
 
-use crate::{FitError, Log};
+use crate::Log;
 
 /// Limits by the kind of scope, its holder, and what they cover. The holder is a text, because logs
 /// name callers that Keyward could not have.
@@ -28,6 +28,8 @@ pub(crate) enum Counting {
 pub struct Quotas {
     /// Whether each Region begins with what AWS publishes for it.
     pub has_aws_defaults: bool,
+    /// Whether the quotas are those of a running Region, under which its log was written.
+    pub are_in_force: bool,
     added: Vec<(Quota, Counting)>,
 }
 
@@ -54,7 +56,7 @@ impl Entry {
         if self.burst.is_some() && self.per_second.is_none() {
             return Err("burst needs per_second".to_owned());
         }
-        let scope = Scope::parse(&self.scope, self.holder.as_deref())?;
+        let scope = Scope::parse(&self.scope, self.holder.as_deref().map(as_holder).as_deref())?;
         let covers = self.covers.as_deref().map_or(Ok(Covers::All), str::parse)?;
         let limits = [
             (Window::Second, self.per_second, self.burst),
@@ -91,6 +93,10 @@ impl Quotas {
         Ok(())
     }
 
+    pub(crate) fn is_of_aws(&self) -> bool {
+        self.has_aws_defaults || self.added.iter().any(|(_, counting)| *counting == Counting::Aws)
+    }
+
     pub(crate) fn names_principal(&self) -> bool {
         self.added.iter().any(|(it, _)| matches!(it.name.scope, keyward_quota::Scope::Principal(_)))
     }
@@ -101,6 +107,7 @@ impl Quotas {
             .sources
             .iter()
             .flat_map(|it| [&it.account, &it.principal].into_iter().chain(&it.key_store))
+            .map(|name| as_holder(name))
             .collect();
         let unused = self.added.iter().filter(|(it, _)| {
             it.name.scope.holder().is_some_and(|holder| !names.contains(&holder))
@@ -108,16 +115,22 @@ impl Quotas {
         unused.map(|(it, _)| it.name.to_string()).collect()
     }
 
-    pub(crate) fn in_region(&self, region: &str) -> Result<Limits, FitError> {
-        let profile = self.has_aws_defaults.then(|| Profile::named(&format!("aws-{region}"))).transpose().map_err(|_| {
-            FitError(format!("AWS's quotas for the Region '{region:.64}' are not known: name others, as with --quotas aws-us-west-1"))
-        })?;
+    pub(crate) fn in_region(&self, region: &str) -> Limits {
+        let profile = self.has_aws_defaults.then(|| Profile::of_region(region).0);
         let defaults = profile.iter().flat_map(Profile::quotas).map(|it| (it, Counting::Aws));
-        Ok(defaults
+        defaults
             .chain(self.added.iter().cloned())
             .map(|(Quota { name, limits, .. }, counting)| {
                 ((name.scope.kind(), name.scope.holder(), name.covers), (limits, counting))
             })
-            .collect())
+            .collect()
+    }
+}
+
+/// Returns a name as a quota has it. Keyward's ARNs have one partition.
+pub(crate) fn as_holder(name: &str) -> String {
+    match name.strip_prefix("arn:aws-").and_then(|rest| rest.split_once(':')) {
+        Some((_, rest)) => format!("arn:aws:{rest}"),
+        None => name.to_owned(),
     }
 }

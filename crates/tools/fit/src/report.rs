@@ -1,9 +1,9 @@
 //! The results, for programs and as tables.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
-use keyward_quota::{Pool, Window};
+use keyward_quota::{Pool, Profile};
 use keyward_usage::prices::{self, RequestKind};
 use serde::Serialize;
 use time::OffsetDateTime;
@@ -11,20 +11,10 @@ use time::format_description::well_known::Rfc3339;
 
 use crate::limiter::{Bucket, Limiter, Peak};
 use crate::page::{self, Plot};
+use crate::verdict::{Verdict, judge, percent};
 use crate::{FitError, Log, Quotas, Source, Traffic, WhatIf};
 
 const MONTH_SECONDS: f64 = 30.0 * 86_400.0;
-
-/// Whether the traffic fits.
-#[derive(Clone, Copy, PartialEq, Eq, Serialize)]
-pub enum Verdict {
-    /// No more calls are throttled than allowed.
-    Fits,
-    /// More are.
-    Throttled,
-    /// Calls are missing, no quota applies to any, or the log has throttling that no quota explains.
-    Unknown,
-}
 
 /// All results. Except for the scenarios, they are those of all assumptions together.
 #[derive(Serialize)]
@@ -64,7 +54,7 @@ struct QuotaUse {
     holder: String,
     covers: String,
     limit: u64,
-    window: &'static str,
+    window: String,
     peak: u64,
     peak_at: String,
     headroom_percent: f64,
@@ -111,10 +101,6 @@ fn date(second: u64) -> String {
     time.and_then(|time| time.format(&Rfc3339).ok()).unwrap_or_default()
 }
 
-fn percent(part: u64, whole: u64) -> f64 {
-    100.0 * part as f64 / whole.max(1) as f64
-}
-
 impl Scenario {
     fn new(name: String, log: &Log, limiter: &Limiter<'_>) -> Self {
         let kind = |pool| match pool {
@@ -142,6 +128,12 @@ impl Scenario {
 }
 
 impl QuotaUse {
+    /// Returns the limit as `200/s` or `1/10s`.
+    fn rate(&self) -> String {
+        let (count, unit) = self.window.split_once(' ').unwrap_or(("", &self.window));
+        format!("{}/{count}{unit:.1}", self.limit)
+    }
+
     fn new(bucket: &Bucket<'_>, growth: f64) -> Self {
         let throttled = bucket.refusals.iter().map(|(principal, it)| {
             let [first, last] = it.seconds.map(date);
@@ -152,7 +144,7 @@ impl QuotaUse {
             holder: bucket.holder.clone(),
             covers: bucket.covers.to_string(),
             limit: bucket.limit.limit,
-            window: bucket.limit.window.name(),
+            window: bucket.window(),
             peak: bucket.demand.calls,
             peak_at: date(bucket.demand.at),
             headroom_percent: 100.0 - percent(bucket.demand.calls, bucket.limit.limit),
@@ -178,7 +170,7 @@ fn suggestions(traffic: &Traffic<'_>) -> Vec<Suggestion> {
         .collect();
     let mut peaks = vec![Peak::default(); principals.len()];
     for arrival in traffic.arrivals() {
-        peaks[indexes[arrival.source]].add(Window::Second, arrival.at, arrival.calls);
+        peaks[indexes[arrival.source]].add(1, arrival.at, arrival.calls);
     }
     let all = principals.into_iter().map(|((region, principal), index)| Suggestion {
         region: region.to_owned(),
@@ -192,12 +184,16 @@ fn suggestions(traffic: &Traffic<'_>) -> Vec<Suggestion> {
     all
 }
 
-/// Says what the log cannot show.
+/// Says how the results came about.
 fn notes(
     Traffic { log, what_if, .. }: &Traffic<'_>,
     limiter: &Limiter<'_>,
-    unused: &[String],
+    quotas: &Quotas,
 ) -> Vec<String> {
+    let unused = quotas.unused(log);
+    let regions: BTreeSet<_> =
+        log.sources.iter().map(|it| what_if.serving_region(&it.region)).collect();
+    let unknown: Vec<_> = regions.into_iter().filter(|it| !Profile::of_region(it).1).collect();
     let idle = what_if.take_overs.iter().map(|(_, other)| other.as_str());
     let idle: Vec<_> =
         idle.filter(|other| log.sources.iter().all(|it| it.region != *other)).collect();
@@ -217,45 +213,16 @@ fn notes(
     [
         (!idle.is_empty(), format!("The logs have no call in {}, so it counts as idle before it takes over. Check its name.", idle.join(", "))),
         (!unused.is_empty(), format!("{} quotas name a holder without a call, such as {}.", unused.len(), unused[..unused.len().min(3)].join("; "))),
+        (quotas.has_aws_defaults && !unknown.is_empty(), format!("These Regions have AWS's default quotas, since they are not known: {:.200}.", unknown.join(", "))),
         (is_above, "A peak is above a limit that throttles nothing: its burst, or another quota, absorbs it.".to_owned()),
-        (log.has_whole_seconds, "The log has whole seconds, so calls were spread evenly over them. Bursts within a second can be throttled sooner.".to_owned()),
+        (log.has_whole_seconds, "The log has whole seconds, so calls were spread evenly over them.".to_owned()),
         (guessed > 0, format!("{guessed} calls lack their parameters. They count like their principal's other calls, or else as symmetric, with RSA for signatures and key pairs. No cache saves them.")),
         (throttled > 0, format!("{throttled} calls were throttled when they were logged. They count, and so do their retries.")),
         (free > 0, format!("No quota applies to {free} calls.")),
         (limiter.throttled > 0, "Retries of the throttled calls would add to the traffic.".to_owned()),
-        (what_if.data_key_cache.or(what_if.bucket_keys).is_some(), "The saving of a cache is an upper bound: a log shows neither the processes of a session, nor which data key a Decrypt opened.".to_owned()),
+        (what_if.data_key_cache.or(what_if.bucket_keys).is_some(), "Each session has one cache, in which a Decrypt finds the data key of its time and context.".to_owned()),
         (true, format!("Costs are AWS's prices for requests ({}), without keys and the free tier. A month repeats this log for 30 days.", prices::AS_OF)),
     ].into_iter().filter_map(|(applies, note)| applies.then_some(note)).collect()
-}
-
-fn judge(
-    log: &Log,
-    Scenario { calls, throttled, .. }: &Scenario,
-    growth: Option<f64>,
-    percent_max: f64,
-) -> (Verdict, String) {
-    let share = percent(*throttled, *calls);
-    let count = format!("{throttled} of {calls} calls would be throttled ({share:.2} %)");
-    match growth {
-        _ if share > percent_max => {
-            (Verdict::Throttled, format!("The traffic does not fit: {count}"))
-        }
-        None => {
-            (Verdict::Unknown, "Nothing was judged: no quota applies to these calls".to_owned())
-        }
-        _ if log.lacks_calls || !log.unreadable.is_empty() => (
-            Verdict::Unknown,
-            format!(
-                "The logs are incomplete, so the traffic may not fit. In what was read, {count}"
-            ),
-        ),
-        Some(growth) => (
-            Verdict::Fits,
-            format!(
-                "The traffic fits: {count}. Throttling begins at {growth:.2} times this traffic"
-            ),
-        ),
-    }
 }
 
 impl FitReport {
@@ -278,33 +245,16 @@ impl FitReport {
         let (mut parts, mut scenarios) = (what_if.scenarios(), Vec::new());
         let (name, _) = parts.pop().unwrap_or_default();
         for (name, part) in parts {
-            scenarios.push(Scenario::new(name, log, &Limiter::run(&part.traffic(log), quotas)?));
+            scenarios.push(Scenario::new(name, log, &Limiter::run(&part.traffic(log), quotas)));
         }
         let traffic = what_if.traffic(log);
-        let limiter = Limiter::run(&traffic, quotas)?;
+        let limiter = Limiter::run(&traffic, quotas);
         let (whole, growths) = (Scenario::new(name, log, &limiter), limiter.growths());
         let mut order: Vec<_> =
             (0..growths.len()).filter(|at| limiter.buckets[*at].demand.total > 0).collect();
         order.sort_by(|a, b| growths[*a].total_cmp(&growths[*b]));
-        let judged = judge(log, &whole, order.first().map(|at| growths[*at]), percent_max);
-        let logged = limiter.throttled_in_log();
-        let (verdict, summary) = match judged {
-            (Verdict::Fits, _) if percent(logged, whole.calls) > percent_max => (
-                Verdict::Unknown,
-                format!(
-                    "The traffic may not fit: {logged} of {} calls were throttled when they were \
-                     logged, which AWS's published quotas do not explain. The log may lack calls, \
-                     or a lower quota applied",
-                    whole.calls
-                ),
-            ),
-            (Verdict::Fits, _) if log.has_table && quotas.names_principal() => (
-                Verdict::Unknown,
-                "A quota names a principal, and a CSV file has no ARNs: use CloudTrail's JSON"
-                    .to_owned(),
-            ),
-            judged => judged,
-        };
+        let growth = order.first().map(|at| growths[*at]);
+        let (verdict, summary) = judge(&traffic, quotas, &limiter, growth, percent_max);
         Ok(Self {
             verdict,
             summary,
@@ -324,7 +274,7 @@ impl FitReport {
                 .map(|(reason, count)| Skipped { reason, count: *count })
                 .collect(),
             unreadable: log.unreadable.clone(),
-            notes: notes(&traffic, &limiter, &quotas.unused(log)),
+            notes: notes(&traffic, &limiter, quotas),
             plots: page::plots(&limiter, &order, log.seconds()),
         })
     }
@@ -366,7 +316,7 @@ impl FitReport {
                     it.region.clone(),
                     it.holder.clone(),
                     it.covers.clone(),
-                    format!("{}/{:.1}", it.limit, it.window),
+                    it.rate(),
                     it.peak.to_string(),
                     it.peak_at.clone(),
                     format!("{} %", it.headroom_percent.floor()),
@@ -387,7 +337,7 @@ impl FitReport {
                 vec![
                     by.region.clone(),
                     it.principal.clone(),
-                    format!("{} {}/{:.1}", by.covers, by.limit, by.window),
+                    format!("{} {}", by.covers, by.rate()),
                     it.calls.to_string(),
                     it.first.clone(),
                     it.last.clone(),

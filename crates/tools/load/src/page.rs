@@ -242,7 +242,7 @@ fn quotas(html: &mut String, report: &Report) {
             quota.requested,
             quota.admitted,
             quota.allowed,
-            quota.verdict.description()
+            quota.result()
         );
     }
     html.push_str("</table></div><p class=\"soft\">The calls of other clients count against the quotas, too.</p>");

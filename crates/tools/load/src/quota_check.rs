@@ -66,10 +66,23 @@ pub struct QuotaCheck {
     pub admitted: u64,
     /// The most calls that the limit allows in this time.
     pub allowed: u64,
+    /// For a quota of AWS's profile: the requested calls above its rate in each second. AWS has no burst.
+    pub aws_would_throttle: Option<u64>,
     /// The result.
     pub verdict: QuotaVerdict,
     /// The admitted rate over time: seconds from the start, and calls a second.
     pub admitted_rates: Vec<(f64, f64)>,
+}
+
+impl QuotaCheck {
+    /// Returns the result for people.
+    #[must_use]
+    pub fn result(&self) -> String {
+        let of_aws = self
+            .aws_would_throttle
+            .map(|calls| format!("; AWS would have throttled about {calls}"));
+        format!("{}{}", self.verdict.description(), of_aws.unwrap_or_default())
+    }
 }
 
 /// Identifies a limit by its holder, its operations and its window.
@@ -170,7 +183,15 @@ pub fn check_quotas(observations: &[Observation], began: Duration) -> Vec<QuotaC
             let elapsed = after.at.saturating_sub(before.at).as_secs_f64().max(1e-3);
             Some((after.at.saturating_sub(began).as_secs_f64(), admitted as f64 / elapsed))
         });
+        let is_of_aws = bucket.quota.as_ref().is_some_and(|name| last.of_aws.contains(name));
+        let excess = observations.windows(2).filter_map(|pair| {
+            let (admitted, throttled) = between(find(&pair[0], &key), find(&pair[1], &key)?)?;
+            let allowed = rate * pair[1].at.saturating_sub(pair[0].at).as_secs_f64().max(1.0);
+            Some((admitted + throttled).saturating_sub(allowed as u64))
+        });
         checks.push(QuotaCheck {
+            aws_would_throttle: (is_of_aws && key.2 == "second" && sum.is_some())
+                .then(|| excess.sum()),
             admitted_rates: admitted_rates.collect(),
             holder: key.0,
             covers: key.1,
@@ -238,6 +259,15 @@ mod tests {
         );
         assert_eq!(verdict("minute", &from, &[(105, 800), (107, 0)]), QuotaVerdict::Kept);
         assert_eq!(verdict("minute", &from, &[(105, 800), (208, 0)]), QuotaVerdict::Over);
+    }
+
+    #[test]
+    fn aws_would_throttle_a_burst_that_the_nodes_admit() {
+        let mut observations = [(10, 0), (11, 190), (12, 200)]
+            .map(|(at, calls)| observation(at, "second", &[(calls, 0)]));
+        assert_eq!(check_quotas(&observations, Duration::ZERO)[0].aws_would_throttle, None);
+        observations[2].of_aws = Vec::from_iter(observations[2].buckets[0].quota.clone());
+        assert_eq!(check_quotas(&observations, Duration::ZERO)[0].aws_would_throttle, Some(90));
     }
 
     #[test]

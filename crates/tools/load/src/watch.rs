@@ -27,6 +27,8 @@ pub struct Observation {
     pub buckets: Vec<v1::BucketUsage>,
     /// Nodes whose counters are missing.
     pub missing_nodes: Vec<u64>,
+    /// The quotas that one of AWS's profiles has set.
+    pub of_aws: Vec<v1::QuotaName>,
 }
 
 /// Queries the Region once. `client` must have an operator's certificate.
@@ -42,7 +44,16 @@ pub async fn observe(client: &Client) -> Result<Observation, CallError> {
     let at = began + (RealEnv.boot_now() - began) / 2;
     let request = v1::GetQuotaUsageRequest {};
     let usage = client.call(request).await?;
+    let quotas = match usage.buckets.is_empty() {
+        true => Vec::new(),
+        false => client.call(v1::ListQuotasRequest {}).await?.quotas,
+    };
     Ok(Observation {
+        of_aws: quotas
+            .into_iter()
+            .filter(|it| it.profile.is_some())
+            .filter_map(|it| it.name)
+            .collect(),
         at,
         region: status.region,
         keys: status.keys,

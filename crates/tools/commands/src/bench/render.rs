@@ -241,7 +241,7 @@ pub fn table(report: &Report) {
             quota.admitted,
             quota.seconds,
             quota.allowed,
-            quota.verdict.description()
+            quota.result()
         );
     }
     for probe in &report.probes {

@@ -14,6 +14,9 @@ use super::keys;
 use super::options::{KEYS_MAX, PRINCIPALS_MAX};
 use super::script::{CALLS_MAX, Outline, Part};
 
+/// Each principal of a load has a copy of its name.
+const NAME_BYTES_MAX: usize = 2048;
+
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct WorkloadFile {
@@ -44,7 +47,11 @@ fn count(name: &str, value: Option<usize>, max: usize) -> Result<usize, PlanErro
 }
 
 impl Load {
-    fn add_to(self, outline: &mut Outline, spacing: Spacing, seed: u64) -> Result<(), PlanError> {
+    /// Adds all but its calls. `calls` is their number in the loads before it.
+    fn add_to(self, outline: &mut Outline, calls: f64) -> Result<Schedule, PlanError> {
+        if self.name.len() > NAME_BYTES_MAX {
+            return Err(PlanError(format!("name has over {NAME_BYTES_MAX} bytes")));
+        }
         let mix = Mix::parse(self.mix.as_deref().unwrap_or("encrypt"))?;
         let sizes = Sizes::parse(self.size.as_deref().unwrap_or("32"))?;
         let schedule = Schedule::parse(&self.rate, outline.duration)?;
@@ -65,7 +72,7 @@ impl Load {
                 "the stages of rate take longer than duration",
             ),
             (
-                outline.calls.len() as f64 + schedule.expected_calls() > CALLS_MAX as f64,
+                calls + schedule.expected_calls() > CALLS_MAX as f64,
                 "the loads have over 20 million calls: lower rate or duration",
             ),
         ] {
@@ -75,13 +82,11 @@ impl Load {
         }
         let (part, first) = (outline.parts.len(), outline.principals.len());
         let principals = first..first + count("principals", self.principals, PRINCIPALS_MAX)?;
+        count("the principals of all loads", Some(principals.end), PRINCIPALS_MAX)?;
         outline.principals.resize(principals.end, self.name);
         outline.key_sets.push((keys::kinds(&mix, spec, None), count("keys", self.keys, KEYS_MAX)?));
-        outline.calls.extend(
-            schedule.arrivals(spacing, seed.wrapping_add(part as u64)).map(|at| (at, part)),
-        );
         outline.parts.push(Part { principals, key_set: part, mix, sizes, context: self.context });
-        Ok(())
+        Ok(schedule)
     }
 }
 
@@ -98,9 +103,17 @@ pub fn read(path: &Path, spacing: Spacing, seed: u64) -> Result<Outline, Failure
             .thresholds
             .push(Threshold::parse(threshold.get_ref()).map_err(at(threshold.span()))?);
     }
+    let (mut schedules, mut calls) = (Vec::new(), 0.0);
     for load in file.load {
         let error = at(load.span());
-        load.into_inner().add_to(&mut outline, spacing, seed).map_err(error)?;
+        let schedule = load.into_inner().add_to(&mut outline, calls).map_err(error)?;
+        calls += schedule.expected_calls();
+        schedules.push(schedule);
+    }
+    // Only a file that is within all limits takes memory for its calls.
+    for (part, schedule) in schedules.iter().enumerate() {
+        let arrivals = schedule.arrivals(spacing, seed.wrapping_add(part as u64));
+        outline.calls.extend(arrivals.map(|at| (at, part)));
     }
     Ok(outline)
 }
