@@ -1,11 +1,15 @@
 //! `keyward drill app`: runs an unmodified application through a standard set of faults.
 //!
 //! `stage.rs` has the Regions and the application, and `scenarios.rs` breaks them. `trial.rs` is what
-//! was seen, `judge.rs` what that means, and `report.rs` how it is shown.
+//! was seen, `judge.rs` what that means, and `sdk.rs` names the settings to change. `results.rs` has the
+//! checks with what a team accepts (`accepted.rs`), and `report.rs` shows them.
 
+mod accepted;
 mod judge;
 mod report;
+mod results;
 mod scenarios;
+mod sdk;
 mod stage;
 mod trial;
 
@@ -17,6 +21,7 @@ use keyward_load::parse_duration;
 use keyward_terminal::output::Format;
 use keyward_terminal::{Exit, Failure};
 
+use self::accepted::Accepted;
 use self::judge::Grade;
 use self::scenarios::Scenario;
 use self::stage::Stage;
@@ -41,6 +46,9 @@ pub struct AppArgs {
     /// Run only these scenarios, after no-fault [default: all]
     #[arg(long, value_delimiter = ',', value_name = "SCENARIO")]
     only: Vec<Scenario>,
+    /// A file with the results that your team accepts, and the checks that do not apply
+    #[arg(long, value_name = "FILE")]
+    accept: Option<PathBuf>,
     /// The directory for the report
     #[arg(long, value_name = "DIR", default_value = "app-report")]
     report: PathBuf,
@@ -73,6 +81,7 @@ pub async fn run(format: Format, args: AppArgs) -> Result<(), Failure> {
         drop(stop.send(Failure::new("the drill was stopped, and has no report").with_exit(exit)));
     })?;
     let log = report::prepare(&args.report)?;
+    let accepted = args.accept.as_deref().map(Accepted::read).transpose()?.unwrap_or_default();
     let directory =
         tempfile::TempDir::with_prefix("keyward-drill-").map_err(Failure::from_error)?;
     let mut stage = tokio::select! {
@@ -81,7 +90,7 @@ pub async fn run(format: Format, args: AppArgs) -> Result<(), Failure> {
     }?;
     let results = tokio::select! {
         Ok(failure) = &mut stopped => Err(failure),
-        results = scenarios::run(&mut stage, &args) => results,
+        results = scenarios::run(&mut stage, &args, accepted) => results,
     };
     stage.stop().await;
     let results = results?;

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::PathBuf;
-use std::process::Stdio;
+use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
@@ -26,7 +26,7 @@ const NO_OTHER_SOURCES: [(&str, &str); 3] = [
 ];
 /// These decide how an SDK retries, and so are a part of the application.
 const KEPT: [&str; 3] = ["AWS_MAX_ATTEMPTS", "AWS_RETRY_MODE", "AWS_DEFAULTS_MODE"];
-const START_TIMEOUT: Duration = Duration::from_secs(60);
+pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// How a program is started.
 pub struct Launch {
@@ -154,6 +154,21 @@ pub enum Outcome {
     TimedOut,
 }
 
+/// Why a service has not opened its port.
+pub enum NotListening {
+    Ended(ExitStatus),
+    NotYet,
+}
+
+impl std::fmt::Display for NotListening {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Self::Ended(status) => write!(f, "the service ended before it listened ({status})"),
+            Self::NotYet => f.write_str("the service did not listen within a minute"),
+        }
+    }
+}
+
 pub struct Application {
     launch: Launch,
     probe: Option<Probe>,
@@ -167,6 +182,15 @@ impl Application {
 
     /// Starts a service, or starts it again, and waits for its port.
     pub async fn start(&mut self) -> Result<(), Failure> {
+        self.restart().await?;
+        self.listens_within(START_TIMEOUT).await.map_err(|problem| {
+            let address = self.probe.as_ref().map_or("", |probe| &probe.address);
+            Failure::new(format!("{address}: {problem}"))
+        })
+    }
+
+    /// Like [`Self::start`], without the wait.
+    pub async fn restart(&mut self) -> Result<(), Failure> {
         let Some(probe) = &self.probe else { return Ok(()) };
         let (address, end) = (&probe.address, RealEnv.boot_now() + START_TIMEOUT);
         let was_running = self.service.take().is_some();
@@ -177,17 +201,20 @@ impl Application {
             }
             RealEnv.sleep(PAUSE).await;
         }
-        let service = self.service.insert(self.launch.spawn()?);
+        self.service = Some(self.launch.spawn()?);
+        Ok(())
+    }
+
+    /// Waits for the port of a service.
+    pub async fn listens_within(&mut self, patience: Duration) -> Result<(), NotListening> {
+        let (Some(probe), Some(service)) = (&self.probe, &mut self.service) else { return Ok(()) };
+        let end = RealEnv.boot_now() + patience;
         while !probe.is_open().await {
             if let Ok(Some(status)) = service.child.try_wait() {
-                return Err(Failure::new(format!(
-                    "the service ended before it listened on {address}: {status}"
-                )));
+                return Err(NotListening::Ended(status));
             }
             if RealEnv.boot_now() >= end {
-                return Err(Failure::new(format!(
-                    "the service did not listen on {address} within a minute"
-                )));
+                return Err(NotListening::NotYet);
             }
             RealEnv.sleep(PAUSE).await;
         }

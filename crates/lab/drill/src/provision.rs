@@ -101,6 +101,8 @@ impl DevProcess {
             false
         };
         if RealEnv.timeout(patience, ready).await != Some(true) {
+            // Only a supervisor that may clean up stops its nodes, and so frees their ports.
+            terminate(&mut process).await;
             drop(process.kill().await);
             let stderr =
                 process.wait_with_output().await.map(|output| output.stderr).unwrap_or_default();
@@ -169,13 +171,17 @@ impl DevProcess {
 
     /// Stops the Regions.
     pub async fn stop(mut self) {
-        let pid = self.process.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()));
-        if let Some(pid) = pid {
-            // An error means that the process has already ended.
-            let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
-        }
-        drop(RealEnv.timeout(COMMAND_TIMEOUT, self.process.wait()).await);
+        terminate(&mut self.process).await;
     }
+}
+
+async fn terminate(process: &mut Child) {
+    if let Some(pid) = process.id().and_then(|id| rustix::process::Pid::from_raw(id.cast_signed()))
+    {
+        // An error means that the process has already ended.
+        let _ = rustix::process::kill_process(pid, rustix::process::Signal::TERM);
+    }
+    drop(RealEnv.timeout(COMMAND_TIMEOUT, process.wait()).await);
 }
 
 impl Deployment {

@@ -91,6 +91,9 @@ pub struct DrillReport {
     pub history_sha256: String,
     /// The commands that run the drill again.
     pub commands: Vec<String>,
+    /// How long the loads ran. Each verdict is about all of that time.
+    #[serde(skip)]
+    pub took: Duration,
 }
 
 /// The context of a report.
@@ -190,6 +193,7 @@ impl DrillReport {
                 .collect(),
             steps: history.steps.clone(),
             upgrade,
+            took: drill.load_duration(),
             drill_sha256: sha256_hex(&header.text),
             history_sha256: sha256_hex(&history_csv(drill, history)),
             commands: header.commands,
@@ -238,7 +242,8 @@ impl DrillReport {
             name: &verdict.name,
             outcome: if verdict.held { junit::Outcome::Passed } else { junit::Outcome::Failed },
             text: format!("{}; measured: {}", verdict.promised, verdict.measured),
+            took: self.took,
         });
-        junit::suite(&self.name, cases)
+        junit::suite(&self.name, self.took, cases)
     }
 }

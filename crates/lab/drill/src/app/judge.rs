@@ -3,23 +3,30 @@
 use std::collections::BTreeSet;
 
 use keyward_node::WatchedCall;
+use serde::Deserialize;
 
+use super::sdk::Setting;
 use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, streak};
-use crate::application::Outcome;
+use crate::application::{NotListening, Outcome};
 
 /// More attempts of one call multiply the load on a service that has too much.
 const ATTEMPTS_MAX: usize = 11;
 /// A shorter pause between attempts is only the time that a client needs to send one.
 const BACKOFF_MS_MIN: i64 = 25;
 const NO_CALL: &str = "it made no call during the fault; if it caches keys, raise --patience";
-const HIDDEN: &str =
-    "it reported success although a call never succeeded: it has a fallback, or hides the error";
+const HIDDEN: &str = "it reported success although a call failed and no other took its place: it falls \
+    back on something outside KMS, such as a cached key, or it swallows the error";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 pub enum Grade {
+    #[serde(rename = "passed")]
     Passed,
+    #[serde(rename = "weakness")]
     Weakness,
+    #[serde(rename = "not observed")]
     NotObserved,
+    #[serde(rename = "not applicable")]
+    NotApplicable,
 }
 
 impl Grade {
@@ -28,6 +35,7 @@ impl Grade {
             Self::Passed => "passed",
             Self::Weakness => "weakness",
             Self::NotObserved => "not observed",
+            Self::NotApplicable => "not applicable",
         }
     }
 }
@@ -36,16 +44,31 @@ pub struct Judgment {
     pub grade: Grade,
     pub seen: String,
     pub advice: Option<&'static str>,
+    pub setting: Option<Setting>,
 }
 
 impl Judgment {
     pub fn not_observed(seen: impl Into<String>) -> Self {
-        Self { grade: Grade::NotObserved, seen: seen.into(), advice: None }
+        Self { grade: Grade::NotObserved, seen: seen.into(), advice: None, setting: None }
+    }
+
+    pub fn not_applicable() -> Self {
+        Self { grade: Grade::NotApplicable, ..Self::not_observed("it was not checked") }
+    }
+
+    /// Says which setting of an SDK the advice is about.
+    fn about(self, setting: Setting) -> Self {
+        Self { setting: Some(setting), ..self }
     }
 
     /// It is a weakness if there is advice.
     fn new(seen: String, advice: Option<&'static str>) -> Self {
-        Self { grade: if advice.is_some() { Grade::Weakness } else { Grade::Passed }, seen, advice }
+        Self {
+            grade: if advice.is_some() { Grade::Weakness } else { Grade::Passed },
+            seen,
+            advice,
+            setting: None,
+        }
     }
 }
 
@@ -92,15 +115,23 @@ pub fn no_fault(operations: &[Operation], at_start: &[WatchedCall], region: &str
             }),
         );
     }
-    let count = operations.len() as f64;
     let names: BTreeSet<_> =
         calls(operations).chain(at_start).map(|call| call.operation.as_str()).collect();
-    let price = calls(operations).fold(0.0, |sum, call| sum + call.price) / count * 1e6;
-    let (each, names) =
-        (calls(operations).count() as f64 / count, Vec::from_iter(names).join(", "));
+    // The first operation fills the caches. A call between two operations belongs to neither.
+    let steady = &operations[usize::from(operations.len() > 1)..];
+    let own =
+        steady.iter().flat_map(|it| it.calls.iter().filter(|call| call.began_ms <= it.ended_ms));
+    let (count, own) = (steady.len() as f64, Vec::from_iter(own));
+    let price = own.iter().fold(0.0, |sum, call| sum + call.price) / count * 1e6;
+    let (each, names) = (own.len() as f64 / count, Vec::from_iter(names).join(", "));
+    let others = match calls(operations).chain(at_start).count() - own.len() {
+        0 => String::new(),
+        others => format!(", besides {others} calls at its start or in the background"),
+    };
     Judgment::new(
         format!(
-            "{each:.1} calls for an operation ({names}); a million like these {count} cost ${price:.2} at AWS"
+            "{each:.1} calls for an operation after the first{others} ({names}); a million like \
+             these {count} cost ${price:.2} at AWS"
         ),
         None,
     )
@@ -151,7 +182,8 @@ pub fn retries(operations: &[Operation], usual: &[Operation], needs_backoff: boo
             return Judgment::new(
                 "it does not retry".to_owned(),
                 Some("Let the SDK retry this error, for example in its standard mode."),
-            );
+            )
+            .about(Setting::Retries);
         }
         _ if most > ATTEMPTS_MAX => {
             Some("Limit a call to a few attempts with growing pauses, and retry in only one layer.")
@@ -176,7 +208,7 @@ pub fn retries(operations: &[Operation], usual: &[Operation], needs_backoff: boo
             longest(operations)
         ),
         advice,
-    )
+    ).about(Setting::Retries)
 }
 
 /// Judges a fault that should fail no operation.
@@ -204,6 +236,7 @@ fn survives_rule(operations: &[Operation], advice: &'static str) -> Judgment {
 
 pub fn slow(operations: &[Operation]) -> Judgment {
     survives_rule(operations, "Allow a call at least a second, and make fewer calls in a row.")
+        .about(Setting::Timeout)
 }
 
 pub fn lost_node(operations: &[Operation]) -> Judgment {
@@ -211,7 +244,7 @@ pub fn lost_node(operations: &[Operation]) -> Judgment {
         it if it.grade == Grade::Passed && hides_errors(operations) => {
             Judgment::not_observed(HIDDEN)
         }
-        it => it,
+        it => it.about(Setting::Retries),
     }
 }
 
@@ -232,7 +265,8 @@ pub fn hang(operations: &[Operation]) -> Judgment {
         return Judgment::new(
             format!("it still waited after {}", seconds(hit.took_ms())),
             Some(advice),
-        );
+        )
+        .about(Setting::Timeout);
     }
     if hides_errors(operations) {
         return Judgment::not_observed(HIDDEN);
@@ -244,19 +278,57 @@ pub fn hang(operations: &[Operation]) -> Judgment {
     )
 }
 
-pub fn replicas(used: usize, missing: &[&str], region: &str) -> Judgment {
+/// Returns the keys that have served in place of those that are `needed` and were not used: none if all
+/// were used, and `None` if there are too few.
+fn stand_ins(served: &[Operation], needed: &BTreeSet<String>) -> Option<Vec<String>> {
+    let used = keys(served);
+    let (missing, others) = (needed.difference(&used).count(), used.difference(needed));
+    let others: Vec<_> = others.filter(|_| missing > 0).cloned().collect();
+    (others.len() >= missing).then_some(others)
+}
+
+/// `lost` are the operations while the first Region was lost.
+pub fn replicas(
+    used: usize,
+    missing: &[&str],
+    usual: &[Operation],
+    lost: &[Operation],
+    region: &str,
+) -> Judgment {
+    let needed = keys(usual);
+    let has_moved = moves(lost, usual, region).grade == Grade::Passed;
+    let others = stand_ins(streak(lost), &needed).filter(|_| has_moved).unwrap_or_default();
+    let names = missing.join(", ");
     match (used, missing) {
         (0, _) => Judgment::not_observed("it used no key"),
         (_, []) => Judgment::new(format!("each key that it used has a replica in {region}"), None),
+        _ if others.len() >= missing.len() => Judgment::new(
+            format!("it needs no replica of {names}: it uses {} in {region}", others.join(", ")),
+            None,
+        ),
         _ => Judgment::new(
-            format!("no replica in {region}: {}", missing.join(", ")),
-            Some("Use multi-Region keys, and replicate them."),
+            format!("no replica in {region}: {names}"),
+            Some(
+                "Use multi-Region keys and replicate them, or encrypt under a key of each Region.",
+            ),
         ),
     }
 }
 
-/// Judges operations while the first Region serves nothing. They usually need these keys.
-pub fn moves(operations: &[Operation], needed: &BTreeSet<String>, region: &str) -> Judgment {
+/// Says how operations can have succeeded without the keys that they usually need.
+fn explanation(served: &[Operation], usual: &[Operation]) -> &'static str {
+    let has_tried = calls(served).any(|call| !call.succeeded);
+    match has_tried || usual.iter().all(|it| !it.calls.is_empty()) {
+        true => {
+            "it calls for each operation, so it falls back on something outside KMS, or swallows the error"
+        }
+        // A lost Region sees no attempt.
+        false => "a cache, a fallback outside KMS and a swallowed error all remain possible",
+    }
+}
+
+/// Judges operations while the first Region serves nothing.
+pub fn moves(operations: &[Operation], usual: &[Operation], region: &str) -> Judgment {
     let (advice, served) =
         ("Make every call in the other Region when the first one fails.", streak(operations));
     let has_moved = |it: &Operation| {
@@ -269,27 +341,36 @@ pub fn moves(operations: &[Operation], needed: &BTreeSet<String>, region: &str) 
         (Some(at), Some(seen)) if operations.len() - at > served.len() => {
             Judgment::new(format!("it moves only in part: {seen}"), Some(advice))
         }
-        (Some(at), _) if served.len() >= STREAK && keys(served).is_superset(needed) => {
+        (Some(at), _)
+            if served.len() >= STREAK
+                && let Some(others) = stand_ins(served, &keys(usual)) =>
+        {
             let after = seconds(operations[at].ended_ms - operations[0].began_ms);
+            let with = if others.is_empty() {
+                String::new()
+            } else {
+                format!(", with {} instead", others.join(", "))
+            };
             Judgment::new(
                 format!(
-                    "it works in {region} after {after}; {} operations failed",
+                    "it works in {region} after {after}{with}; {} operations failed",
                     operations.len() - served.len()
                 ),
                 None,
             )
         }
         _ => Judgment::not_observed(format!(
-            "it reported success, but {region} did not serve all its keys: it caches them, or hides errors"
+            "it reported success, but {region} did not serve all its keys: {}",
+            explanation(served, usual)
         )),
     }
 }
 
-pub fn lagging(operations: &[Operation], needed: &BTreeSet<String>, region: &str) -> Judgment {
+pub fn lagging(operations: &[Operation], usual: &[Operation], region: &str) -> Judgment {
     if !calls(operations).any(|call| call.region == region) {
         return Judgment::not_observed(format!("it never called {region}"));
     }
-    let judgment = moves(operations, needed, region);
+    let judgment = moves(operations, usual, region);
     Judgment {
         advice: judgment
             .advice
@@ -298,12 +379,30 @@ pub fn lagging(operations: &[Operation], needed: &BTreeSet<String>, region: &str
     }
 }
 
+fn is_refused(operation: &Operation, key: &str) -> bool {
+    operation.calls.iter().any(|call| !call.succeeded && call.keys.iter().any(|id| id == key))
+}
+
+/// Returns the keys with which the last operations have succeeded after `key` was refused.
+pub fn replacements(operations: &[Operation], key: &str) -> Option<BTreeSet<String>> {
+    let last = streak(operations).last_chunk::<STREAK>()?;
+    let has_replaced = |it: &Operation| is_refused(it, key) && !hides_refusal(it);
+    Some(keys(last)).filter(|keys| last.iter().all(has_replaced) && !keys.contains(key))
+}
+
+/// Returns whether a failed call was followed by no success of its kind.
+fn hides_refusal(operation: &Operation) -> bool {
+    operation.calls.iter().enumerate().filter(|(_, call)| !call.succeeded).any(|(at, failed)| {
+        !operation.calls[at..]
+            .iter()
+            .any(|call| call.succeeded && call.operation == failed.operation)
+    })
+}
+
 pub fn disabled(trial: &Trial, key: &str) -> Judgment {
-    let is_refused = |it: &&Operation| {
-        !it.succeeded()
-            && it.calls.iter().any(|call| !call.succeeded && call.keys.iter().any(|id| id == key))
-    };
-    match (trial.during.iter().find(is_refused), failures(&trial.during)) {
+    let first = trial.during.iter().find(|it| is_refused(it, key) && !it.succeeded());
+    let after = seconds(trial.ended_ms - trial.began_ms);
+    match (first, failures(&trial.during)) {
         (Some(first), _) => Judgment::new(
             format!("it stops using {key} after {}", seconds(first.began_ms - trial.began_ms)),
             None,
@@ -311,13 +410,60 @@ pub fn disabled(trial: &Trial, key: &str) -> Judgment {
         (None, Some(seen)) => {
             Judgment::not_observed(format!("{seen}, but without a call on {key}"))
         }
-        (None, None) => Judgment::new(
-            format!(
-                "it still worked {} after {key} was disabled",
-                seconds(trial.ended_ms - trial.began_ms)
-            ),
-            Some("Let cached data keys expire, and fail when KMS refuses a call."),
+        _ if let Some(others) = replacements(&trial.during, key) => Judgment::new(
+            format!("it stops using {key}, and uses {} instead", Vec::from_iter(others).join(", ")),
+            None,
         ),
+        _ if trial.during.iter().any(|it| is_refused(it, key)) => Judgment::new(
+            format!(
+                "it still worked {after} after {key} was disabled, although KMS refused its calls: \
+                 it falls back on something outside KMS, or swallows the error"
+            ),
+            Some("Fail when KMS refuses a call."),
+        ),
+        _ => Judgment::new(
+            format!(
+                "it still worked {after} after {key} was disabled, without a call on it: it has a cache"
+            ),
+            Some("Let cached data keys expire."),
+        ),
+    }
+}
+
+/// Judges a start during a fault. `problem` is why it did not listen, even after the fault.
+pub fn cold_start(
+    trial: &Trial,
+    at_start: &[WatchedCall],
+    problem: Option<&NotListening>,
+) -> Judgment {
+    let advice = "Start without KMS, and get the keys when they are first needed, with retries.";
+    let works = streak(&trial.after);
+    match problem {
+        Some(problem) => {
+            Judgment::new(format!("it does not start during the fault: {problem}"), Some(advice))
+        }
+        None if works.len() < STREAK => Judgment::new(
+            "it starts during the fault, but does not work after it".to_owned(),
+            Some(advice),
+        ),
+        None if !calls(&trial.during).chain(at_start).any(is_hit) => {
+            Judgment::not_observed(NO_CALL)
+        }
+        None if !trial
+            .operations()
+            .flat_map(|it| &it.calls)
+            .chain(at_start)
+            .any(|call| call.succeeded) =>
+        {
+            Judgment::not_observed(HIDDEN)
+        }
+        None => {
+            let after = seconds(works[0].ended_ms - trial.ended_ms);
+            Judgment::new(
+                format!("it starts during the fault, and works {after} after its end"),
+                None,
+            )
+        }
     }
 }
 
@@ -397,11 +543,30 @@ mod tests {
     fn a_move_needs_every_key_and_no_relapse() {
         let grade = |outcomes: &[bool], needed: &[&str]| {
             let all: Vec<_> = outcomes.iter().map(|it| operation(*it, &[served("k")])).collect();
-            moves(&all, &needed.iter().map(|it| (*it).to_owned()).collect(), "b").grade
+            let usual: Vec<_> = needed.iter().map(|it| served(it)).collect();
+            moves(&all, &[operation(true, &usual)], "b").grade
         };
         assert_eq!(grade(&[false, true, true, true], &["k"]), Grade::Passed);
         assert_eq!(grade(&[true, false, true, true, true], &["k"]), Grade::Weakness);
         assert_eq!(grade(&[true, true, true], &["k", "cached"]), Grade::NotObserved);
+        assert_eq!(grade(&[true, true, true], &["of the first Region"]), Grade::Passed);
+    }
+
+    #[test]
+    fn another_key_a_cache_and_a_swallowed_refusal_differ() {
+        let refused = WatchedCall { succeeded: false, ..served("k") };
+        for (calls, grade, words) in [
+            (vec![refused.clone(), served("other")], Grade::Passed, "uses other instead"),
+            (vec![served("other"), refused.clone()], Grade::Weakness, "swallows"),
+            (vec![refused], Grade::Weakness, "swallows"),
+            (vec![served("other")], Grade::Weakness, "a cache"),
+        ] {
+            let judged = disabled(
+                &Trial { during: vec![operation(true, &calls); 3], ..Trial::default() },
+                "k",
+            );
+            assert!(judged.grade == grade && judged.seen.contains(words), "{}", judged.seen);
+        }
     }
 
     #[test]
@@ -430,8 +595,9 @@ mod tests {
             hang(&silent),
             lost_node(&silent),
             rotation(&silent, 1),
-            moves(&silent, &BTreeSet::new(), "b"),
-            lagging(&silent, &BTreeSet::new(), "b"),
+            moves(&silent, &silent, "b"),
+            lagging(&silent, &silent, "b"),
+            cold_start(&trials[0], &[], None),
             disabled(&trials[0], "k"),
             recovery(&trials).unwrap(),
         ];

@@ -5,16 +5,21 @@ use std::collections::BTreeSet;
 use clap::ValueEnum;
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::Failure;
-use keyward_terminal::output::errln;
 
 use super::AppArgs;
+use super::accepted::Accepted;
 use super::judge::{self, Grade, Judgment};
+use super::results::{Check, Results};
+use super::sdk::Sdk;
 use super::stage::Stage;
 use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, streak};
-use crate::application::Outcome;
+use crate::application::{Outcome, START_TIMEOUT};
 
-/// The operations without a fault.
-const USUAL_OPERATIONS: usize = 10;
+/// The checks that have no scenario of their own.
+pub const REPLICAS: &str = "replicas";
+pub const RECOVERY: &str = "recovery";
+/// The operations without a fault. The first one fills the caches.
+const USUAL_OPERATIONS: usize = 11;
 /// The most keys that are disabled, one after the other.
 const KEYS_MAX: usize = 5;
 
@@ -25,6 +30,7 @@ pub enum Scenario {
     Slow,
     Errors,
     Hang,
+    ColdStart,
     LostNode,
     LaggingReplica,
     LostRegion,
@@ -33,26 +39,8 @@ pub enum Scenario {
 }
 
 impl Scenario {
-    fn name(self) -> String {
+    pub fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
-    }
-}
-
-#[derive(Default)]
-pub struct Results {
-    /// Each check, by its name.
-    pub checks: Vec<(String, Judgment)>,
-    pub trials: Vec<Trial>,
-}
-
-impl Results {
-    pub fn count(&self, grade: Grade) -> usize {
-        self.checks.iter().filter(|(_, it)| it.grade == grade).count()
-    }
-
-    fn add(&mut self, name: &str, judgment: Judgment) {
-        errln!("{name}: {}", judgment.grade.name());
-        self.checks.push((name.to_owned(), judgment));
     }
 }
 
@@ -65,7 +53,12 @@ struct Run<'a> {
     keys: BTreeSet<String>,
 }
 
-pub async fn run(stage: &mut Stage, args: &AppArgs) -> Result<Results, Failure> {
+pub async fn run(
+    stage: &mut Stage,
+    args: &AppArgs,
+    accepted: Accepted,
+) -> Result<Results, Failure> {
+    let mut results = Results::new(accepted);
     let (log, began_ms) = (args.report.join(super::report::LOG), RealEnv.wall_now_ms());
     stage.application.start().await.map_err(|failure| {
         match log.metadata().is_ok_and(|it| it.len() > 0) {
@@ -78,9 +71,10 @@ pub async fn run(stage: &mut Stage, args: &AppArgs) -> Result<Results, Failure> 
         stage.operate(STREAK, |all| all.len() >= USUAL_OPERATIONS || has_failed(all)).await?;
     let judgment = judge::no_fault(&usual, &at_start, &args.regions.0);
     let works = judgment.grade == Grade::Passed;
+    results.sdk = calls(&usual).chain(&at_start).find_map(|call| Sdk::of(&call.user_agent));
     let keys =
         keys(&usual).into_iter().chain(at_start.into_iter().flat_map(|call| call.keys)).collect();
-    let mut run = Run { stage, args, results: Results::default(), usual, keys };
+    let mut run = Run { stage, args, results, usual, keys };
     run.results.add(&Scenario::NoFault.name(), judgment);
     run.results.trials.push(Trial {
         title: Scenario::NoFault.name(),
@@ -99,9 +93,14 @@ pub async fn run(stage: &mut Stage, args: &AppArgs) -> Result<Results, Failure> 
             ),
         }
     }
-    if let Some(judgment) = judge::recovery(&run.results.trials) {
-        run.results.add("recovery", judgment);
+    // A cold start has judged its own recovery.
+    let trials = std::mem::take(&mut run.results.trials).into_iter();
+    let (cold, others): (Vec<_>, Vec<_>) =
+        trials.partition(|it| it.title == Scenario::ColdStart.name());
+    if let Some(judgment) = judge::recovery(&others) {
+        run.results.add(RECOVERY, judgment);
     }
+    run.results.trials = others.into_iter().chain(cold).collect();
     Ok(run.results)
 }
 
@@ -122,9 +121,9 @@ impl Run<'_> {
         let hits = |count: usize| {
             move |all: &[Operation]| all.iter().filter(|it| it.is_hit()).count() >= count
         };
-        let (usual, needed) = (self.usual.clone(), keys(&self.usual));
+        let usual = self.usual.clone();
         let has_moved = |all: &[Operation]| {
-            judge::moves(all, &needed, second).grade == Grade::Passed
+            judge::moves(all, &usual, second).grade == Grade::Passed
                 && streak(all).len() >= usual.len()
         };
         let has_called = |all: &[Operation]| {
@@ -132,6 +131,11 @@ impl Run<'_> {
         };
         match scenario {
             Scenario::NoFault => Ok(()),
+            // The check of replicas may still apply.
+            _ if scenario != Scenario::LostRegion && !self.results.applies(&name, None) => Ok(()),
+            Scenario::ColdStart => {
+                self.cold_start(name, &rule("--error=KMSInternalException")).await
+            }
             Scenario::Throttling => {
                 self.each_kind_of_call(
                     name,
@@ -169,7 +173,7 @@ impl Run<'_> {
             }
             Scenario::LaggingReplica => {
                 let faults = [format!("dev fault cut {first} {second}"), rule("--reset")];
-                self.trial(name, &faults, has_moved, |it| judge::lagging(it, &needed, second)).await
+                self.trial(name, &faults, has_moved, |it| judge::lagging(it, &usual, second)).await
             }
             Scenario::LostRegion => {
                 let mut missing = Vec::new();
@@ -178,11 +182,18 @@ impl Run<'_> {
                         missing.push(key.as_str());
                     }
                 }
-                self.results.add("replicas", judge::replicas(self.keys.len(), &missing, second));
+                let (missing, at) = (missing.join(" "), self.results.checks.len());
+                let trials = self.results.trials.len();
                 self.trial(name, &[format!("dev fault down {first}")], has_moved, |it| {
-                    judge::moves(it, &needed, second)
+                    judge::moves(it, &usual, second)
                 })
-                .await
+                .await?;
+                let lost = self.results.trials.get(trials).map_or(&[][..], |it| &it.during);
+                let missing: Vec<_> = missing.split_whitespace().collect();
+                let judgment = judge::replicas(self.keys.len(), &missing, &usual, lost, second);
+                self.results.add(REPLICAS, judgment);
+                self.results.checks[at..].rotate_right(1);
+                Ok(())
             }
             Scenario::DisabledKey => self.disable_keys(&name).await,
             Scenario::Rotation => {
@@ -200,6 +211,40 @@ impl Run<'_> {
         }
     }
 
+    async fn cold_start(&mut self, name: String, fault: &str) -> Result<(), Failure> {
+        self.stage.keyward(fault).await?;
+        let began_ms = RealEnv.wall_now_ms();
+        self.stage.application.restart().await?;
+        let listens = self.stage.application.listens_within(self.args.patience).await.is_ok();
+        let mut at_start = self.stage.calls_since(began_ms)?;
+        let during = match listens {
+            true => {
+                self.stage
+                    .operate(1, |all| all.iter().any(Operation::is_hit) || all.len() >= STREAK)
+                    .await?
+            }
+            false => Vec::new(),
+        };
+        self.stage.keyward("fault clear").await?;
+        let trial = Trial {
+            title: name.clone(),
+            began_ms,
+            ended_ms: RealEnv.wall_now_ms(),
+            during,
+            ..Trial::default()
+        };
+        let problem = self.stage.application.listens_within(START_TIMEOUT).await.err();
+        at_start.extend(self.stage.calls_since(began_ms)?);
+        let after = match problem {
+            None => self.stage.operate(STREAK, |all| streak(all).len() >= STREAK).await?,
+            Some(_) => Vec::new(),
+        };
+        let trial = Trial { after, ..trial };
+        self.results.add(&name, judge::cold_start(&trial, &at_start, problem.as_ref()));
+        self.results.trials.push(trial);
+        Ok(())
+    }
+
     async fn disable_keys(&mut self, name: &str) -> Result<(), Failure> {
         if !(1..=KEYS_MAX).contains(&self.keys.len()) {
             let seen =
@@ -207,6 +252,9 @@ impl Run<'_> {
             self.results.add(name, Judgment::not_observed(seen));
         }
         for key in self.keys.clone().iter().take(KEYS_MAX) {
+            if !self.results.applies(name, Some(key)) {
+                continue;
+            }
             let Some(trial) = self.begin(name).await? else { continue };
             if !self.in_both(&format!("key disable {key}")).await? {
                 self.results.add(
@@ -215,8 +263,10 @@ impl Run<'_> {
                 );
                 continue;
             }
-            let trial = self.observe(trial, keeps_failing).await?;
-            self.results.add(name, judge::disabled(&trial, key));
+            let is_over =
+                |all: &[Operation]| keeps_failing(all) || judge::replacements(all, key).is_some();
+            let trial = self.observe(trial, is_over).await?;
+            self.results.add_for(name, Some(key), judge::disabled(&trial, key));
             self.in_both(&format!("key enable {key}")).await?;
             self.recover(trial).await?;
         }
@@ -228,7 +278,7 @@ impl Run<'_> {
         Ok(self.stage.attempt(0, line).await? | self.stage.attempt(1, line).await?)
     }
 
-    /// A call that fails hides those after it. So until a weakness shows, each operation of KMS that has
+    /// A call that fails hides those after it. So until a new weakness shows, each operation of KMS that has
     /// not met the first fault, which is a rule, gets a trial of its own.
     async fn each_kind_of_call(
         &mut self,
@@ -250,7 +300,7 @@ impl Run<'_> {
             left.remove(&call.operation);
         }
         for operation in left {
-            if self.results.checks.last().is_some_and(|(_, it)| it.grade == Grade::Passed) {
+            if self.results.checks.last().is_some_and(Check::is_settled) {
                 self.trial(
                     format!("{name} of {operation}"),
                     &[format!("{} --operation={operation}", faults[0])],
@@ -270,6 +320,9 @@ impl Run<'_> {
         is_enough: impl Fn(&[Operation]) -> bool,
         judge: impl Fn(&[Operation]) -> Judgment,
     ) -> Result<(), Failure> {
+        if !self.results.applies(&name, None) {
+            return Ok(());
+        }
         let Some(trial) = self.begin(&name).await? else { return Ok(()) };
         for fault in faults {
             self.stage.keyward(fault).await?;
