@@ -44,7 +44,7 @@ def test_a_ciphertext_opens_wherever_its_key_has_the_same_id_and_material(dev):
     up, kms = publish(dev)
     kms.create_key(Tags=TAGS)
     blob = kms.encrypt(KeyId=ID, Plaintext=b"order")["CiphertextBlob"]
-    assert kms.list_resource_tags(KeyId=ID)["Tags"] == []
+    assert kms.list_resource_tags(KeyId=ID)["Tags"] == TAGS[:1]
     records = dev.keyward("audit", "query", "--output=json")
     assert "CreateKey" in records and MATERIAL not in records
     assert post(dev, "reset") == 404

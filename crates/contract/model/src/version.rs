@@ -48,6 +48,8 @@ impl RegionVersion {
     pub const VOID_REQUESTS: Self = Self(18);
     /// Added the admitted kinds of roots, the free space of nodes, and calls to key stores through other nodes.
     pub const NODE_FACTS: Self = Self(18);
+    /// A policy can name an account as `arn:aws:sts::ACCOUNT:root`.
+    pub const STS_ROOTS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

@@ -1,22 +1,19 @@
 //! The HTTP API of `keyward dev up --control`. Each route is a command, and the members of its JSON
 //! are that command's arguments.
 
-use std::convert::Infallible;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use clap::{CommandFactory, Parser};
 use http::header::{CONTENT_TYPE, ORIGIN};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
-use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
+use hyper::body::{Bytes, Incoming};
 use keyward_commands::faults::{self, FaultRuleCommand};
 use keyward_commands::fetch_status;
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::{Exit, Failure};
 use serde_json::{Map, Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use crate::{DevRegions, FaultCommand, advance_clocks, fault, operators, parse_period};
 
@@ -44,26 +41,15 @@ enum Route {
 }
 
 /// Serves one request. Without a directory, the API is off.
-pub(crate) async fn serve(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    directory: Option<PathBuf>,
-) -> std::io::Result<()> {
-    let directory = directory.as_deref();
-    let service = hyper::service::service_fn(|request| async move {
-        let (status, body) = match respond(request, directory).await {
-            Ok(body) => (StatusCode::OK, body),
-            Err((status, failure)) => (status, failure.to_json()),
-        };
-        let mut response = Response::new(format!("{body}\n"));
-        *response.status_mut() = status;
-        response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
-        Ok::<_, Infallible>(response)
-    });
-    let mut http = hyper::server::conn::http1::Builder::new();
-    http.keep_alive(false)
-        .serve_connection(TokioIo::new(stream), service)
-        .await
-        .map_err(std::io::Error::other)
+pub(crate) async fn serve(request: Request<Incoming>, directory: Option<&Path>) -> Response<Bytes> {
+    let (status, body) = match respond(request, directory).await {
+        Ok(body) => (StatusCode::OK, body),
+        Err((status, failure)) => (status, failure.to_json()),
+    };
+    let mut response = Response::new(format!("{body}\n").into());
+    *response.status_mut() = status;
+    response.headers_mut().insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
+    response
 }
 
 async fn respond(

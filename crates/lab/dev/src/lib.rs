@@ -8,7 +8,7 @@
 //!   `bootstrap.rs` the Region itself, with `retry.rs`. `allow.rs` says what its nodes may call.
 //! * `fleet.rs` supervises its processes. `node.rs` is one such process. `node_binary.rs` chooses
 //!   another binary for it.
-//! * `publish.rs` serves clients beyond this machine, and `control.rs` their tests.
+//! * `publish.rs` (with `router.rs`) serves clients beyond this machine, and `control.rs` their tests.
 //!   `ui.rs` starts the web console.
 //! * `regions.rs` describes the Regions, and `proxy.rs` links them. `s3.rs` adds S3 servers.
 //! * `fault.rs` injects faults.
@@ -33,6 +33,7 @@ mod publish;
 mod region;
 mod regions;
 mod retry;
+mod router;
 mod s3;
 mod seed;
 mod start;

@@ -2,27 +2,19 @@
 //! or in a container. The supervisor forwards the port, so the nodes stay on loopback and their
 //! configurations do not change.
 
-use std::io::Cursor;
 use std::net::SocketAddr;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_node::FIXED_ACCESS_KEY;
 use keyward_terminal::Failure;
 use keyward_terminal::output::errln;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::{TcpListener, TcpStream};
+use tokio::net::TcpListener;
 
-use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, control, print_status};
-
-/// The limits for the head of a connection's first request.
-const HEAD_BYTES_MAX: usize = 64 * 1024;
-const HEAD_TIMEOUT: Duration = Duration::from_secs(60);
-/// The first byte of a TLS handshake.
-const TLS_HANDSHAKE: u8 = 0x16;
+use super::router::Router;
+use super::{DevRegion, DevRegionConfig, print_status};
 
 /// The options of `keyward dev up` for clients that cannot use `keyward dev env`.
 #[derive(Args)]
@@ -111,72 +103,4 @@ impl Published {
             print_status(&format!("AWS's protocols are also served at {address}.\n"));
         }
     }
-}
-
-/// Chooses who serves a connection, by its first request.
-struct Router {
-    regions: Vec<DevRegion>,
-    /// The first Region's S3 server, which is the only one here to speak TLS.
-    s3_port: Option<u16>,
-    /// The directory of `dev up`, if the control API is on.
-    control: Option<PathBuf>,
-}
-
-impl Router {
-    async fn accept(self: Arc<Self>, listener: TcpListener) {
-        loop {
-            match listener.accept().await {
-                Ok((client, _)) => {
-                    let this = Arc::clone(&self);
-                    // An error ends the connection, which is all that either side needs to know.
-                    RealEnv.spawn(async move { drop(this.serve(client).await) });
-                }
-                Err(_) => RealEnv.sleep(POLL_INTERVAL).await,
-            }
-        }
-    }
-
-    /// Forwards a connection to the first node that accepts it, in the Region for which it signs.
-    async fn serve(&self, mut client: TcpStream) -> std::io::Result<()> {
-        let Some(head) = RealEnv.timeout(HEAD_TIMEOUT, read_head(&mut client)).await.transpose()?
-        else {
-            return Ok(());
-        };
-        let text = String::from_utf8_lossy(&head);
-        if text.split(' ').nth(1).is_some_and(|path| path.starts_with(control::PREFIX)) {
-            let (read, write) = client.into_split();
-            let whole = tokio::io::join(Cursor::new(head).chain(read), write);
-            return control::serve(whole, self.control.clone()).await;
-        }
-        // SDKs sign the requests to IAM for us-east-1, whichever Region they use.
-        let is_named = |it: &&DevRegion| {
-            ["kms", "sts"].iter().any(|service| {
-                text.contains(&format!("/{}/{service}/aws4_request", it.config.region))
-            })
-        };
-        let config = &self.regions.iter().find(is_named).unwrap_or(&self.regions[0]).config;
-        let ports = match (self.s3_port, head.first()) {
-            (Some(port), Some(&TLS_HANDSHAKE)) => vec![port],
-            _ => (1..=config.nodes).map(|node| config.port_base + AWS_OFFSET + node).collect(),
-        };
-        for port in ports {
-            if let Ok(mut node) = TcpStream::connect(("127.0.0.1", port)).await {
-                client.set_nodelay(true).and(node.set_nodelay(true))?;
-                node.write_all(&head).await?;
-                return tokio::io::copy_bidirectional(&mut client, &mut node).await.map(drop);
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Reads at least to the first empty line, unless the client speaks something else than HTTP.
-async fn read_head(client: &mut TcpStream) -> std::io::Result<Vec<u8>> {
-    let mut head = Vec::with_capacity(4096);
-    while client.read_buf(&mut head).await? > 0
-        && head[0].is_ascii_uppercase()
-        && head.len() < HEAD_BYTES_MAX
-        && !head.windows(4).any(|it| it == b"\r\n\r\n")
-    {}
-    Ok(head)
 }

@@ -1,10 +1,11 @@
 //! A seed: the keys, principals and quotas with which development Regions begin
-//! (`docs/reference/seed-files.md`). `own.rs` and `local_kms.rs` read the two formats, and `plant.rs`
-//! creates what they describe.
+//! (`docs/reference/seed-files.md`). `own.rs` and `local_kms.rs` read the two formats, `yaml.rs`
+//! limits the second, and `plant.rs` creates what they describe.
 
 mod local_kms;
 mod own;
 mod plant;
+mod yaml;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
@@ -13,9 +14,13 @@ use keyward_input::{Input, InputError, Kind, Text};
 use keyward_model::{AliasName, KeyId, KeySpec};
 use keyward_policy::{Policy, PolicyKind};
 use keyward_terminal::Failure;
+use keyward_terminal::output::errln;
 use serde::Deserialize;
 use toml::Spanned;
 use zeroize::Zeroizing;
+
+/// The most keys, aliases, principals and quotas together. Each takes a call.
+const ENTRIES_MAX: usize = 10_000;
 
 type Material = Zeroizing<Vec<u8>>;
 
@@ -29,6 +34,8 @@ struct Contents {
     keys: Vec<Spanned<Key>>,
     principals: Vec<Spanned<Principal>>,
     quotas: Vec<Spanned<Quota>>,
+    /// What local-kms takes, and has no effect here.
+    warnings: Vec<String>,
 }
 
 #[derive(Default)]
@@ -45,6 +52,8 @@ struct Key {
     aliases: Vec<String>,
     tags: BTreeMap<String, String>,
     policy: Option<String>,
+    /// Whether the id may be any text.
+    is_named_freely: bool,
     is_external: bool,
     is_disabled: bool,
     rotates: bool,
@@ -69,8 +78,14 @@ struct Quota {
 impl Seed {
     /// Reads a file, and finds the errors that need no Region.
     pub fn read(file: &Path, regions: &[String]) -> Result<Self, Failure> {
-        let is_yaml = file.extension().is_some_and(|it| it == "yaml" || it == "yml");
-        Ok(Self::parse(Input::file(file, Kind::CONFIGURATION)?.text()?, is_yaml, regions)?)
+        let is_yaml = file
+            .extension()
+            .is_some_and(|it| ["yaml", "yml"].iter().any(|end| it.eq_ignore_ascii_case(end)));
+        let seed = Self::parse(Input::file(file, Kind::CONFIGURATION)?.text()?, is_yaml, regions)?;
+        for warning in &seed.contents.warnings {
+            errln!("warning: {}: {warning}", file.display());
+        }
+        Ok(seed)
     }
 
     fn parse(text: Text, is_yaml: bool, regions: &[String]) -> Result<Self, InputError> {
@@ -108,14 +123,17 @@ impl Seed {
 
 impl Key {
     fn check(&self, regions: &[String], names: &mut BTreeSet<String>) -> Result<(), String> {
-        let id: KeyId = self
-            .id
-            .parse()
-            .map_err(|_| "the key's id must be a UUID, or mrk- and 32 hexadecimal digits")?;
-        if !id.is_multi_region() && !self.replicas.is_empty() {
+        let id = match self.id.parse::<KeyId>() {
+            Ok(id) => id.to_string(),
+            Err(_) if self.is_named_freely => format!("'{}'", self.id),
+            Err(_) => {
+                return Err("the key's id must be a UUID, or mrk- and 32 hexadecimal digits".into());
+            }
+        };
+        if !id.starts_with("mrk-") && !self.replicas.is_empty() {
             return Err("a key with replicas needs an id of mrk- and 32 hexadecimal digits".into());
         }
-        claim(names, id.to_string())?;
+        claim(names, id.clone())?;
         for region in
             [self.region.as_ref().unwrap_or(&regions[0])].into_iter().chain(&self.replicas)
         {
@@ -129,6 +147,15 @@ impl Key {
             }
         }
         check_policy(PolicyKind::Key, self.policy.as_ref())
+    }
+}
+
+fn check_count(text: &Text, entries: usize) -> Result<(), InputError> {
+    match entries > ENTRIES_MAX {
+        true => {
+            Err(text.error(format!("it has {entries} entries, and a seed can have {ENTRIES_MAX}")))
+        }
+        false => Ok(()),
     }
 }
 

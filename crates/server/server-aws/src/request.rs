@@ -12,7 +12,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use arc_swap::ArcSwapOption;
 use bytes::Bytes;
-use http::header::{AUTHORIZATION, CACHE_CONTROL, USER_AGENT};
+use http::header::{AUTHORIZATION, CACHE_CONTROL, ORIGIN, USER_AGENT};
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response};
 use http_body_util::Full;
@@ -24,6 +24,7 @@ use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{ErrorCode, KmsError, Reason, Region, uuid_digits};
 use keyward_service::{
     Call, Caller, EventSource, Kms, Pipeline, RejectedRequest, SecretBody, SigningKey, Trace,
+    merge_partitions, merge_partitions_of,
 };
 use tokio::sync::Notify;
 
@@ -336,7 +337,10 @@ impl Client {
         }
         let Services { kms, region, .. } = &*self.services;
         let url = presigned(head);
-        let mut signed = SignedRequest::parse(head, url.as_ref())?;
+        let mut signed = match SignedRequest::parse(head, url.as_ref()) {
+            Ok(signed) => signed,
+            Err(error) => return Box::pin(self.admit_unsigned(head, body, error)).await,
+        };
         let other_region = match (signed.region(), &self.forwarded_by) {
             (Some(name), None) if name != region.as_str() => {
                 signed.is_for_any_region = kms.identities.accepts_any_credentials();
@@ -363,6 +367,30 @@ impl Client {
         body.receive(&self.limits).await?;
         signed.verify(&signer.signing_key, &body.bytes)?;
         signer.admit(service, other_region)
+    }
+
+    /// Fails with `error`, unless the node takes any credentials. A web page can send a form to any
+    /// address, so a request of a browser always needs a signature.
+    async fn admit_unsigned(
+        &self,
+        head: &Parts,
+        body: &mut RequestBody,
+        error: KmsError,
+    ) -> Result<VerifiedRequest, KmsError> {
+        let Services { kms, limits, .. } = &*self.services;
+        if !is_post_to_root(head) || head.headers.contains_key(ORIGIN) {
+            return Err(error);
+        }
+        let caller = kms.identities.caller_of_any_key("").await?.ok_or(error)?;
+        body.receive(&self.limits).await?;
+        self.identified.notify_one();
+        let service = match Service::of_request(head) {
+            Service::Sts if aws_action(Service::Iam, &body.bytes).is_some() => Service::Iam,
+            service => service,
+        };
+        let (signing_key, limits) =
+            (SigningKey::derive(b"", ""), limits.of("any access key".to_owned()));
+        Signer { caller, signing_key, limits }.admit(service, None)
     }
 
     /// The rest of [`Self::verify`], if the access key must be looked up and opened.
@@ -450,13 +478,16 @@ impl Client {
         let message = self
             .check_caller(&request.caller)
             .and_then(|()| native::decode(is_native, operation(headers)?, body));
-        let message = match message {
+        let mut message = match message {
             Ok(message) => message,
             Err(error) => {
                 let event = Event::in_service(Service::Kms, headers);
                 return Err(self.reject(event, Some(&request.caller), &trace, error).await);
             }
         };
+        if self.services.kms.identities.emulates() {
+            merge_partitions_of(&mut message);
+        }
         let has_id = message.operation().rpc().changes || self.services.kms.reports_calls();
         let invocation_id = has_id.then(|| invocation_id(headers)).flatten();
         let call = Call::new(Arc::clone(&request.caller), message, CALL_TIMEOUT_DEFAULT);
@@ -488,7 +519,7 @@ impl Client {
         trace: &Trace,
     ) -> Result<SecretBody, KmsError> {
         let (kms, caller) = (&self.services.kms, &request.caller);
-        let message = match query::decode(request.service, body) {
+        let mut message = match query::decode(request.service, body) {
             Ok(message) => message,
             Err(error) => {
                 let (name, changes) = aws_action(request.service, body).unwrap_or((UNKNOWN, false));
@@ -497,6 +528,10 @@ impl Client {
             }
         };
         let action = message.action;
+        // A service passes on what others have signed.
+        if kms.identities.emulates() && action.service() != "keyward" {
+            message.parameters.values_mut().for_each(merge_partitions);
+        }
         let check_link = |from| kms.links.check_forwarded_action(from, caller, action);
         let link = self.forwarded_by.as_ref().map_or(Ok(()), check_link);
         if let Err(error) = kms.check_caller(caller).and(link) {

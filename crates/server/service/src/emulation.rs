@@ -4,6 +4,8 @@
 use std::sync::OnceLock;
 
 use keyward_api::Request;
+use keyward_model::KeyId;
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
 
@@ -49,6 +51,35 @@ pub struct WatchedCall {
     pub succeeded: bool,
     /// Whether a fault rule has selected it.
     pub is_injected: bool,
+}
+
+/// Returns the id for which a name stands that is none, such as `test-key`. Emulators take any text,
+/// but a ciphertext has 16 bytes for its key.
+pub(crate) fn id_for_name(name: &str, is_multi_region: bool) -> KeyId {
+    let mut bytes = [0; 16];
+    bytes.copy_from_slice(&digest(&SHA256, name.as_bytes()).as_ref()[..16]);
+    if is_multi_region { KeyId::from_parts(true, bytes) } else { KeyId::from_random(bytes) }
+}
+
+/// Moves the ARNs in a text from AWS's other partitions into the only one that Keyward has.
+pub fn merge_partitions(text: &mut String) {
+    for partition in ["us-gov", "cn", "eusc", "iso", "iso-b", "iso-e", "iso-f"] {
+        *text = text.replace(&format!("arn:aws-{partition}:"), "arn:aws:");
+    }
+}
+
+/// Does that for the policy and the principals of a request.
+pub fn merge_partitions_of(request: &mut Request) {
+    let texts = match request {
+        Request::CreateKey(request) => [request.policy.as_mut(), None],
+        Request::ReplicateKey(request) => [request.policy.as_mut(), None],
+        Request::PutKeyPolicy(request) => [Some(&mut request.policy), None],
+        Request::CreateGrant(request) => {
+            [Some(&mut request.grantee_principal), request.retiring_principal.as_mut()]
+        }
+        _ => return,
+    };
+    texts.into_iter().flatten().for_each(merge_partitions);
 }
 
 /// The value of [`CUSTOM_MATERIAL_TAG`].

@@ -75,7 +75,10 @@ pub use cluster::snapshot::{SnapshotJob, snapshot_error, snapshot_of_stopped_nod
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;
-pub use emulation::{CUSTOM_ID_TAG, CUSTOM_MATERIAL_TAG, CallWatcher, Emulation, WatchedCall};
+pub use emulation::{
+    CUSTOM_ID_TAG, CUSTOM_MATERIAL_TAG, CallWatcher, Emulation, WatchedCall, merge_partitions,
+    merge_partitions_of,
+};
 pub use faults::{Faults, NewFaultRule};
 pub use history::HistoryReport;
 pub use identities::Identities;

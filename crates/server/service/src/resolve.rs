@@ -13,6 +13,8 @@ use keyward_model::{
 };
 use keyward_state::{Key, State};
 
+use crate::emulation::id_for_name;
+use crate::identities::development::is_development;
 use crate::resolve;
 
 /// Resolves the keys and aliases of one caller.
@@ -81,9 +83,24 @@ impl<'a> KeyResolver<'a> {
             let name = text.parse().map_err(|_| invalid())?;
             return Ok(KeyReference::Alias(self.account, name));
         }
-        let id =
-            text.parse().map_err(|_| KmsError::not_found(format!("Invalid keyId '{text}'")))?;
-        Ok(KeyReference::Key(self.account, id))
+        Ok(KeyReference::Key(self.account, self.id(text)?))
+    }
+
+    fn id(&self, text: &str) -> Result<KeyId, KmsError> {
+        let id = match text.parse::<KeyId>().ok() {
+            None if is_development(self.state) => self.chosen_id(text),
+            parsed => parsed,
+        };
+        id.ok_or_else(|| KmsError::not_found(format!("Invalid keyId '{text}'")))
+    }
+
+    /// In a development Region, the name that was chosen for a key stands for its id.
+    #[cold]
+    fn chosen_id(&self, text: &str) -> Option<KeyId> {
+        [false, true]
+            .into_iter()
+            .map(|it| id_for_name(text, it))
+            .find(|id| self.state.key(id).is_some())
     }
 
     fn parse_arn(&self, text: &str, rest: &str, alias: bool) -> Result<KeyReference, KmsError> {
@@ -100,7 +117,8 @@ impl<'a> KeyResolver<'a> {
         let mut part = || parts.next().ok_or_else(|| invalid("it has too few parts"));
         let [partition, service, region, account, resource] =
             [part()?, part()?, part()?, part()?, part()?];
-        if partition != keyward_model::PARTITION || service != "kms" {
+        let is_emulated = || partition.starts_with("aws-") && is_development(self.state);
+        if (partition != keyward_model::PARTITION && !is_emulated()) || service != "kms" {
             return Err(invalid("it is not of the kms service"));
         }
         if region != self.region.as_str() {
@@ -108,9 +126,7 @@ impl<'a> KeyResolver<'a> {
         }
         let account: AccountId = account.parse().map_err(|_| invalid("the account"))?;
         if let Some(id) = resource.strip_prefix("key/") {
-            let id =
-                id.parse().map_err(|_| KmsError::not_found(format!("Invalid keyId '{id}'")))?;
-            return Ok(KeyReference::Key(account, id));
+            return Ok(KeyReference::Key(account, self.id(id)?));
         }
         if resource.starts_with("alias/") {
             if !alias {

@@ -9,7 +9,7 @@ use keyward_model::KeySpec;
 use serde::Deserialize;
 use toml::Spanned;
 
-use super::{Contents, Key, Principal, Quota, parse_spec, private_key};
+use super::{Contents, Key, Principal, Quota, check_count, parse_spec, private_key};
 
 #[derive(Default, Deserialize)]
 #[serde(default, deny_unknown_fields)]
@@ -38,6 +38,8 @@ struct KeyEntry {
 pub(super) fn parse(text: &Text) -> Result<Contents, InputError> {
     let file: File =
         toml::from_str(text).map_err(|error| text.toml_error(error.span(), error.message()))?;
+    let aliases: usize = file.key.iter().map(|key| key.get_ref().aliases.len()).sum();
+    check_count(text, file.key.len() + aliases + file.principal.len() + file.quota.len())?;
     let keys = file.key.into_iter().map(|entry| {
         let span = entry.span();
         let key = key(entry.into_inner()).map_err(|why| text.error_at(span.start, why))?;
@@ -47,6 +49,7 @@ pub(super) fn parse(text: &Text) -> Result<Contents, InputError> {
         keys: keys.collect::<Result<_, InputError>>()?,
         principals: file.principal,
         quotas: file.quota,
+        warnings: Vec::new(),
     })
 }
 

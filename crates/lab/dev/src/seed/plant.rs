@@ -125,6 +125,11 @@ impl Key {
         }
         let primary = client(self.region.as_ref())?;
         call!(primary.key.create_key(request));
+        let request = v1::UntagResourceRequest {
+            key_id: self.id.clone(),
+            tag_keys: vec![CUSTOM_ID_TAG.into()],
+        };
+        call!(primary.key.untag_resource(request));
         for material in self.materials.iter().filter(|_| self.is_external) {
             self.import(&primary, material).await?;
         }

@@ -39,6 +39,11 @@ impl<E: Env> Identities<E> {
         self.access_keys.fixed.principal.get_or_init(|| principal);
     }
 
+    /// Returns whether this node takes what emulators take.
+    pub fn emulates(&self) -> bool {
+        self.host.emulation.get().is_some()
+    }
+
     /// Returns whether this node serves requests that are signed for any Region.
     pub fn accepts_any_credentials(&self) -> bool {
         self.host.emulation.get().is_some_and(|it| it.accepts_any_credentials)

@@ -37,7 +37,7 @@ impl<E: Env> Keys<E> {
         request: &CreateKeyRequest,
     ) -> Result<CreateKeyResponse, KmsError> {
         let description = request.description.clone().unwrap_or_default();
-        let mut tags = resolve::tags(&request.tags)?;
+        let tags = resolve::tags(&request.tags)?;
         let key_type = key_type(request)?;
         self.host.require_backup_job(ctx.state, ctx.deadline).await?;
 
@@ -47,7 +47,7 @@ impl<E: Env> Keys<E> {
             Some(true) => KeyId::from_parts(true, bytes),
             _ => KeyId::from_random(bytes),
         };
-        let key = self.chosen_id(request, &mut tags)?.unwrap_or(key);
+        let key = self.chosen_id(request, &tags).unwrap_or(key);
         let mut chosen = self.seal_chosen(ctx, key, key_type).await?.into_iter();
         if concerns_store(request, key_type) {
             self.create_in_store(ctx, request, key, key_type).await?;
