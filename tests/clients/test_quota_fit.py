@@ -247,10 +247,17 @@ def test_a_query_that_was_cut_short_does_not_fit(fit, tmp_path):
     for document in [
         {"results": rows, "statistics": {"recordsMatched": 20_000.0}},
         {"results": rows, "status": "Running"},
+        {"QueryStatistics": {"TotalResultsCount": 2}, "QueryResultRows": [[{"eventJson": json.dumps(event(0))}]]},
         {"events": [{"message": json.dumps(event(0))}], "nextToken": "more"},
     ]:
         (tmp_path / "export").write_text(json.dumps(document))
         assert fit("export", status=1)["Verdict"] == "Unknown"
+    for name, members in [("us-east-1", {"NextToken": "more"}), ("eu-west-1", {})]:
+        (tmp_path / name).write_text(json.dumps({"Events": [event(0, awsRegion=name)], **members}))
+    assert fit("us-east-1", "eu-west-1", status=1)["Verdict"] == "Unknown"
+    grouped = {name: event(0)[name] for name in ["eventSource", "eventName", "eventTime", "awsRegion"]}
+    (tmp_path / "export").write_text(as_csv([grouped | {"_col4": 50_000}]))
+    assert "one row for each call" in fit("export", status=1)
     (tmp_path / "export").write_bytes(b"PAR1\x15\x04")
     assert "1 of 1 files could not be read" in fit("export", status=1)
 
@@ -293,8 +300,8 @@ def test_the_cache_of_the_encryption_sdk_saves_what_is_predicted(fit, regions, b
             message, _ = sdk.encrypt(source=b"x", encryption_context={"tenant": str(number % 5)}, **keys)
             sdk.decrypt(source=message, **keys)
         query = ["audit", "query", "--key-id", key, "--limit=200", "--output=json"]
-        found = [json.loads(regions.keyward(*query, "--event", name)) for name in ["GenerateDataKey", "Decrypt"]]
-        return [one for page in found for one in page["Events"]]
+        found = "".join(regions.keyward(*query, "--event", name) for name in ["GenerateDataKey", "Decrypt"])
+        return [json.loads(line) for line in found.splitlines()]
 
     scenarios = fit(work(False), "--cache-data-keys=10m")["Scenarios"]
     assert [one["Calls"] for one in scenarios] == [100, len(work(True))]

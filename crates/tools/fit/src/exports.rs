@@ -38,6 +38,28 @@ pub(crate) fn is_envelope(name: &str) -> bool {
     ENVELOPES.contains(&&*folded(name))
 }
 
+/// Fails for the columns of a query that has grouped its calls.
+pub(crate) fn check_ungrouped<'a>(
+    names: impl Iterator<Item = &'a str> + Clone,
+) -> Result<(), &'static str> {
+    let is_sum = |name: String| {
+        let name = name.replace("account", "");
+        let is_unnamed = name.strip_prefix("col").is_some_and(|it| it.parse::<u8>().is_ok());
+        is_unnamed
+            || name == "n"
+            || ["count", "cnt", "total", "calls", "requests", "num"]
+                .iter()
+                .any(|it| name.contains(it))
+    };
+    let has_id = names.clone().any(|name| matches!(member(name), Some("requestID" | "eventID")));
+    match !has_id && names.map(folded).any(is_sum) {
+        true => {
+            Err("a column seems to count calls: export one row for each call, with its requestID")
+        }
+        false => Ok(()),
+    }
+}
+
 fn member(name: &str) -> Option<&'static str> {
     let name = folded(name);
     MEMBERS.split(' ').find(|known| known.eq_ignore_ascii_case(&name))
@@ -182,6 +204,7 @@ pub(crate) fn add(log: &mut Log, value: Value, depth: usize) -> Result<(), &'sta
     {
         return add(log, columns.swap_remove(at).1, depth);
     }
+    check_ungrouped(columns.iter().map(|(name, _)| name.as_str()))?;
     let (paths, values): (Vec<_>, Vec<_>) =
         columns.into_iter().filter_map(|(name, value)| Some((path(&name)?, value))).unzip();
     add_columns(log, paths.iter().map(Vec::as_slice).zip(values))

@@ -15,7 +15,11 @@ use crate::log::{Log, Selection};
 use crate::{FitError, json, table};
 
 /// The files that are read in a directory, besides those without an extension, or with a number as one.
-const EXTENSIONS: [&str; 8] = ["tsv", "json", "jsonl", "ndjson", "csv", "gz", "log", "txt"];
+/// The last five cannot be read, but may be logs.
+const EXTENSIONS: [&str; 13] = [
+    "tsv", "json", "jsonl", "ndjson", "csv", "gz", "log", "txt", "parquet", "orc", "zst", "bz2",
+    "xz",
+];
 /// How many times its size a compressed file may grow. Real logs stay below 50.
 const EXPANSION_MAX: u64 = 500;
 
@@ -178,6 +182,9 @@ fn read_text(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
             read_text(log, &mut text.map_err(io::Error::other)?.as_bytes())
         }
         [b'{' | b'[', ..] | [b'"', b'{', ..] => json::read(log, input),
+        [0x28, 0xb5, 0x2f, 0xfd, ..] | [b'B', b'Z', b'h', ..] | [0xfd, b'7', b'z', ..] => {
+            Err(io::Error::other("it is not compressed with gzip: unpack it first"))
+        }
         line if json::is_timed_line(line) => json::read(log, input),
         [b'P', b'A', b'R', b'1', ..] | [b'O', b'R', b'C', ..] | [b'P', b'K', 3, 4, ..] => Err(
             io::Error::other("it is Parquet, ORC, ZIP or a spreadsheet: export it as CSV or JSON"),

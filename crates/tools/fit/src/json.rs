@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::event::{Event, KMS, Text};
 use crate::exports::{self, NO_EVENT};
 use crate::log::Log;
+use crate::pages::Page;
 
 const EVENT_BYTES_MAX: usize = 4 << 20;
 const READ_BYTES: usize = 256 << 10;
@@ -16,6 +17,8 @@ const USUAL_EVENT_BYTES: usize = 3 << 10;
 /// The members with the events: of CloudTrail, CloudWatch Logs, Logs Insights, CloudTrail Lake and Athena.
 const LISTS: [&str; 7] =
     ["Records", "Events", "events", "logEvents", "results", "QueryResultRows", "Rows"];
+/// The members of the responses that can have further pages.
+const PAGED: [&str; 5] = ["Events", "events", "results", "QueryResultRows", "ResultSet"];
 /// The other members with which such an object can begin.
 const BESIDE_LISTS: &str = "NextToken nextToken nextForwardToken nextBackwardToken ResponseMetadata \
     searchedLogStreams messageType queryLanguage statistics QueryStatus QueryStatistics ResultSet UpdateCount";
@@ -219,8 +222,7 @@ impl Stream<'_> {
 
     fn outer(&mut self, log: &mut Log, is_inner: bool) -> io::Result<()> {
         self.at += 1;
-        let (mut name, mut is_page, mut has_next) = (String::new(), false, false);
-        let (mut rows, mut matched) = (0, 0.0);
+        let (mut name, mut page, calls) = (String::new(), Page::default(), log.calls.len());
         while self.peek()? != Some(b'}') {
             self.take(|bytes| {
                 let length;
@@ -228,33 +230,35 @@ impl Stream<'_> {
                 Ok(length)
             })?;
             let first = self.peek()?;
-            is_page |= ["Events", "events", "QueryResultRows", "ResultSet"].contains(&&*name);
-            has_next |= name.eq_ignore_ascii_case("NextToken") && first == Some(b'"');
+            page.list = page.list.or(PAGED.into_iter().find(|list| *list == name));
+            page.has_next |= name.eq_ignore_ascii_case("NextToken") && first == Some(b'"');
             match (&*name, first) {
-                (list, Some(b'[')) if LISTS.contains(&list) => rows += self.array(log)?,
+                (list, Some(b'[')) if LISTS.contains(&list) => page.rows += self.array(log)?,
                 (list, _) if LISTS.contains(&list) => {
                     return Err(self.error("the events are no array"));
                 }
                 ("ResultSet", Some(b'{')) if !is_inner => self.outer(log, true)?,
-                ("status" | "QueryStatus" | "statistics", _) => self.take(|bytes| {
-                    let (value, length) = parse::<Value>(bytes)?;
-                    matched = value["recordsMatched"].as_f64().unwrap_or(matched);
-                    match value.as_str() {
-                        None | Some("Complete" | "FINISHED") => Ok(length),
-                        Some(_) => Err(Stop::Invalid("the query had not finished")),
-                    }
-                })?,
+                ("status" | "QueryStatus" | "statistics" | "QueryStatistics", _) => {
+                    self.take(|bytes| {
+                        let (value, length) = parse::<Value>(bytes)?;
+                        let total = value["recordsMatched"]
+                            .as_f64()
+                            .or(value["TotalResultsCount"].as_f64());
+                        page.total = page.total.or(total.map(|it| it as u64));
+                        match value.as_str() {
+                            None | Some("Complete" | "FINISHED") => Ok(length),
+                            Some(_) => Err(Stop::Invalid("the query had not finished")),
+                        }
+                    })?
+                }
                 _ => self.take(|bytes| Ok(parse::<IgnoredAny>(bytes)?.1))?,
             }
         }
         self.at += 1;
-        log.has_last_page = log.has_last_page.max(is_page.then_some(!has_next));
-        match matched > rows as f64 {
-            true => Err(io::Error::other(format!(
-                "it has {rows} of the {matched} events that the query has found"
-            ))),
-            false => Ok(()),
-        }
+        let last = log.calls[calls..].last().filter(|_| page.list == Some("Events"));
+        page.region = last.map(|call| log.sources[call.source as usize].region.clone());
+        log.pages.add(page);
+        Ok(())
     }
 
     /// Returns the number of items.

@@ -2,7 +2,7 @@
 //!
 //! # Files
 //! * `files.rs` finds and opens the logs. `json.rs` and `table.rs` split them into events (`event.rs`),
-//!   and `exports.rs` takes those out of the forms of other services.
+//!   and `exports.rs` takes those out of the forms of other services. `pages.rs` misses pages.
 //! * `log.rs` keeps the calls, in 20 bytes each. `what_if.rs` changes them.
 //! * `quotas.rs` says which limits apply, and `limiter.rs` runs the calls through them.
 //! * `verdict.rs` judges, `report.rs` has the results, and `page.rs` draws them.
@@ -17,6 +17,7 @@ mod json;
 mod limiter;
 mod log;
 mod page;
+mod pages;
 mod quotas;
 mod report;
 mod table;

@@ -9,6 +9,7 @@ use keyward_audit::SUMMARY_EVENT;
 use keyward_quota::Pool;
 
 use crate::event::{Event, Identity, KMS, text};
+use crate::pages::Pages;
 
 const CALLS_MAX: usize = 200_000_000;
 const SOURCES_MAX: usize = 200_000;
@@ -86,8 +87,7 @@ pub struct Log {
     /// The names in the first row of Athena's result.
     pub(crate) athena_columns: Vec<String>,
     pub(crate) has_whole_seconds: bool,
-    /// Whether a page of a listing was the last one. `None` without such pages.
-    pub(crate) has_last_page: Option<bool>,
+    pub(crate) pages: Pages,
     selection: Selection,
     source_by_hash: BTreeMap<u64, u32>,
 }
@@ -264,8 +264,8 @@ impl Log {
     /// Sorts the calls. Of duplicates, the one that says most stays.
     pub(crate) fn finish(&mut self) {
         self.improve_guesses();
-        if self.has_last_page == Some(false) {
-            self.skip("further pages, which NextToken names", 1);
+        if self.pages.lacks_some() {
+            self.skip("pages of a listing that are missing", 1);
             self.lacks_calls = true;
         }
         let (calls, sources) = (&mut self.calls, &self.sources);

@@ -23,6 +23,9 @@ pub(crate) fn read(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
         let why = format!("this is neither JSON nor a CSV file with the column '{name}'");
         return Err(io::Error::other(why));
     }
+    if envelope.is_none() {
+        exports::check_ungrouped(names.iter().map(|name| &**name)).map_err(io::Error::other)?;
+    }
     let (mut row, mut result) = (csv::ByteRecord::new(), Ok(()));
     while reader.read_byte_record(&mut row)? && reader.get_ref().limit() > 0 {
         reader.get_mut().set_limit(ROW_BYTES_MAX);
