@@ -18,7 +18,7 @@ import botocore.session
 import pytest
 from backup_support import Job
 from mock_s3 import element, mock_s3
-from parity.access import allow, policy
+from parity.access import allow, policy, trust
 from support import ACCOUNT, REGION, wait_until
 
 ROLE = f"arn:aws:iam::{ACCOUNT}:role/"
@@ -111,6 +111,7 @@ def generate(rng, home):
     kinds = [
         key,
         key,
+        process,
         process,
         lambda: [*role(), ("source_profile", rng.choice([*names, "absent"]))],
         lambda: [*role(), ("source_profile", rng.choice(names)), ("external_id", "outside")],
@@ -208,10 +209,10 @@ def test_the_continuous_backup_needs_only_a_web_identity(s3_regions, service, tm
 
 
 def test_commands_and_the_bench_assume_the_role_of_a_profile(regions, tmp_path):
-    trust, access = tmp_path / "trust", tmp_path / "access"
-    trust.write_text(policy(allow("sts:AssumeRole", to=ACCOUNT)))
+    trusted, access = tmp_path / "trust", tmp_path / "access"
+    trusted.write_text(trust(ACCOUNT))
     access.write_text(policy(allow("kms:*")))
-    regions.keyward("role", "create", "of-a-profile", "--trust", trust, "--account", ACCOUNT)
+    regions.keyward("role", "create", "of-a-profile", "--trust", trusted, "--account", ACCOUNT)
     regions.keyward("policy", "put", "all", "role/of-a-profile", access, "--account", ACCOUNT)
     own = regions.env[REGION]
     (tmp_path / "config").write_text(

@@ -112,6 +112,8 @@ fn shared_file(name: &str, default: &str) -> Result<Option<Input>, InputError> {
 struct Selection {
     profiles: Profiles,
     name: String,
+    /// Whether a variable names it, so that it must exist.
+    is_named: bool,
     /// The file of a configuration, which alone counts.
     file: Option<String>,
     may_run: bool,
@@ -121,19 +123,22 @@ impl Selection {
     fn ambient() -> Result<Self, InputError> {
         let credentials = shared_file("AWS_SHARED_CREDENTIALS_FILE", "~/.aws/credentials")?;
         let config = shared_file("AWS_CONFIG_FILE", "~/.aws/config")?;
+        let name = text_variable(&["AWS_DEFAULT_PROFILE", "AWS_PROFILE"]);
         Ok(Self {
             profiles: Profiles::read(credentials.as_ref(), config.as_ref())?,
-            name: text_variable(&["AWS_DEFAULT_PROFILE", "AWS_PROFILE"])
-                .unwrap_or("default".into()),
+            is_named: name.is_some(),
+            name: name.unwrap_or("default".into()),
             file: None,
             may_run: true,
         })
     }
 
     fn of_file(file: &Input, may_run: bool) -> Result<Self, InputError> {
+        let name = text_variable(&["AWS_PROFILE"]);
         Ok(Self {
             profiles: Profiles::read(Some(file), None)?,
-            name: text_variable(&["AWS_PROFILE"]).unwrap_or("default".into()),
+            is_named: name.is_some(),
+            name: name.unwrap_or("default".into()),
             file: Some(file.name().to_owned()),
             may_run,
         })
@@ -160,18 +165,22 @@ impl Selection {
         })
     }
 
+    fn selected(&self) -> Result<Option<&Profile>, CredentialsError> {
+        match self.profiles.by_name.get(&self.name) {
+            None if self.is_named => Err(Settings(format!(
+                "the profile '{}' is not in {}: select another profile with AWS_PROFILE",
+                self.name.escape_debug(),
+                self.file
+                    .as_deref()
+                    .unwrap_or("AWS's files (~/.aws/credentials and ~/.aws/config)")
+            ))),
+            found => Ok(found),
+        }
+    }
+
     fn plan(&self) -> Result<Plan, CredentialsError> {
         let absent = Profile::default();
-        let selected = match self.profiles.by_name.get(&self.name) {
-            None if self.name != "default" => {
-                let (name, file) = (self.name.escape_debug(), self.file.as_deref());
-                return Err(Settings(format!(
-                    "the profile '{name}' is not in {}: select another profile with AWS_PROFILE",
-                    file.unwrap_or("AWS's files (~/.aws/credentials and ~/.aws/config)")
-                )));
-            }
-            found => found.unwrap_or(&absent),
-        };
+        let selected = self.selected()?.unwrap_or(&absent);
         let (mut roles, mut visited, mut profile) =
             (Vec::new(), vec![self.name.as_str()], selected);
         let start = loop {
@@ -357,6 +366,8 @@ pub fn profile_region() -> Result<Option<String>, CredentialsError> {
     if let Some(region) = text_variable(&["AWS_REGION", "AWS_DEFAULT_REGION"]) {
         return Ok(Some(region));
     }
-    let Selection { profiles, name, .. } = Selection::ambient()?;
-    Ok(profiles.by_name.get(&name).and_then(|it| it.merged.value("region")).map(str::to_owned))
+    Ok(Selection::ambient()?
+        .selected()?
+        .and_then(|it| it.merged.value("region"))
+        .map(str::to_owned))
 }
