@@ -120,7 +120,7 @@ service.serve(lambda: kms.encrypt(KeyId="alias/app", Plaintext=b"x"))
     assert "a &lt;good&gt; reason" in (tmp_path / "report.html").read_text()
 
     (tmp_path / "accept.toml").write_text(known + entry("no-fault", "weakness"))
-    command = [binary, "drill", "app", f"--report={tmp_path}", *options]
+    command = [binary, "drill", "app", f"--report={tmp_path}", options[1], "--", "true"]
     assert "accept.toml: line 9" in subprocess.run(command, capture_output=True, text=True, check=False).stderr
 
 
@@ -131,11 +131,11 @@ REGIONS = ["us-east-1", "eu-west-1"]
 def key_in_each_region(directory):
     keys = list(zip(IDS, REGIONS, strict=True))
     (directory / "seed.toml").write_text("".join(f"[[key]]\nid = '{key}'\nregion = '{name}'\n" for key, name in keys))
-    options = [f"--seed={directory}/seed.toml", "--only=lost-region", "--patience=60s"]
+    options = [f"--seed={directory}/seed.toml", "--only=lost-region"]
     return options, [f"arn:aws:kms:{name}:{ACCOUNT}:key/{key}" for key, name in keys]
 
 
-def test_the_encryption_sdk_fails_over_to_the_key_of_another_region(drill, tmp_path):
+def test_the_encryption_sdk_moves_from_a_disabled_key_but_not_from_a_lost_region(drill, tmp_path):
     options, arns = key_in_each_region(tmp_path)
     text = f"""
 import aws_encryption_sdk, boto3, botocore.config, service
@@ -153,8 +153,11 @@ sdk = aws_encryption_sdk.EncryptionSDKClient()
 message, _ = sdk.encrypt(source=b"x", keyring=keyring)
 service.serve(lambda: sdk.decrypt(source=message, keyring=keyring))
 """
-    status, _ = drill(*options, *python_service(text))
-    assert status == 0 and all(IDS[1] in drill.checks[name]["Observed"] for name in ["replicas", "lost-region"])
+    _, results = drill(*options, "--only=disabled-key", "--patience=10s", *python_service(text))
+    assert "disabled-key" in results["passed"] and f"uses {IDS[1]} instead" in drill.checks["disabled-key"]["Observed"]
+    # Its keyrings try the next key after an error of KMS, and not after one of the connection.
+    assert results["weakness"] == ["replicas", "lost-region"]
+    assert "ConnectionClosedError" in (tmp_path / "application.log").read_text()
 
 
 @pytest.mark.integration
@@ -164,5 +167,5 @@ def test_sops_fails_over_to_the_key_of_another_region(drill, tmp_path):
     sops, file = program("sops"), tmp_path / "secret.json"
     encrypt = f"{sops} encrypt --kms {','.join(arns)} --output {file} {tmp_path}/plain.json"
     script = f"export SOPS_DISABLE_VERSION_CHECK=1; test -e {file} || {encrypt}; {sops} decrypt {file}"
-    status, _ = drill(*options, "--only=disabled-key", "--", "sh", "-c", script)
+    status, _ = drill(*options, "--only=disabled-key", "--patience=60s", "--", "sh", "-c", script)
     assert status == 0 and all(IDS[1] in drill.checks[name]["Observed"] for name in ["replicas", "lost-region"])

@@ -6,7 +6,7 @@ use keyward_node::WatchedCall;
 use serde::Deserialize;
 
 use super::sdk::Setting;
-use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, streak};
+use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, needed_keys, streak};
 use crate::application::{NotListening, Outcome};
 
 /// More attempts of one call multiply the load on a service that has too much.
@@ -295,7 +295,7 @@ pub fn replicas(
     lost: &[Operation],
     region: &str,
 ) -> Judgment {
-    let needed = keys(usual);
+    let needed = needed_keys(usual, &[]);
     let has_moved = moves(lost, usual, region).grade == Grade::Passed;
     let others = stand_ins(streak(lost), &needed).filter(|_| has_moved).unwrap_or_default();
     let names = missing.join(", ");
@@ -343,7 +343,7 @@ pub fn moves(operations: &[Operation], usual: &[Operation], region: &str) -> Jud
         }
         (Some(at), _)
             if served.len() >= STREAK
-                && let Some(others) = stand_ins(served, &keys(usual)) =>
+                && let Some(others) = stand_ins(served, &needed_keys(usual, &[])) =>
         {
             let after = seconds(operations[at].ended_ms - operations[0].began_ms);
             let with = if others.is_empty() {

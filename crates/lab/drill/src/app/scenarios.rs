@@ -12,7 +12,7 @@ use super::judge::{self, Grade, Judgment};
 use super::results::{Check, Results};
 use super::sdk::Sdk;
 use super::stage::Stage;
-use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, streak};
+use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, needed_keys, streak};
 use crate::application::{Outcome, START_TIMEOUT};
 
 /// The checks that have no scenario of their own.
@@ -51,6 +51,7 @@ struct Run<'a> {
     usual: Vec<Operation>,
     /// All keys that the application has used, also at its start.
     keys: BTreeSet<String>,
+    needed: BTreeSet<String>,
 }
 
 pub async fn run(
@@ -72,9 +73,10 @@ pub async fn run(
     let judgment = judge::no_fault(&usual, &at_start, &args.regions.0);
     let works = judgment.grade == Grade::Passed;
     results.sdk = calls(&usual).chain(&at_start).find_map(|call| Sdk::of(&call.user_agent));
+    let needed = needed_keys(&usual, &at_start);
     let keys =
         keys(&usual).into_iter().chain(at_start.into_iter().flat_map(|call| call.keys)).collect();
-    let mut run = Run { stage, args, results, usual, keys };
+    let mut run = Run { stage, args, results, usual, keys, needed };
     run.results.add(&Scenario::NoFault.name(), judgment);
     run.results.trials.push(Trial {
         title: Scenario::NoFault.name(),
@@ -246,12 +248,14 @@ impl Run<'_> {
     }
 
     async fn disable_keys(&mut self, name: &str) -> Result<(), Failure> {
-        if !(1..=KEYS_MAX).contains(&self.keys.len()) {
-            let seen =
-                format!("it used {} keys, and the drill disables 1 to {KEYS_MAX}", self.keys.len());
+        if !(1..=KEYS_MAX).contains(&self.needed.len()) {
+            let seen = format!(
+                "it needs {} keys, and the drill disables 1 to {KEYS_MAX}",
+                self.needed.len()
+            );
             self.results.add(name, Judgment::not_observed(seen));
         }
-        for key in self.keys.clone().iter().take(KEYS_MAX) {
+        for key in self.needed.clone().iter().take(KEYS_MAX) {
             if !self.results.applies(name, Some(key)) {
                 continue;
             }

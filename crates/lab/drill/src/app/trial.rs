@@ -91,3 +91,12 @@ pub fn is_hit(call: &WatchedCall) -> bool {
 pub fn is_served(operations: &[Operation]) -> bool {
     calls(streak(operations)).any(|call| call.succeeded)
 }
+
+/// Returns the keys without which operations like these cannot go on. A key under which the application
+/// has only encrypted something at its beginning gave it nothing that it could keep.
+pub fn needed_keys(usual: &[Operation], at_start: &[WatchedCall]) -> BTreeSet<String> {
+    let (first, steady) = usual.split_at(usize::from(usual.len() > 1));
+    let gives = |call: &&WatchedCall| !["Encrypt", "DescribeKey"].contains(&&*call.operation);
+    let early = calls(first).chain(at_start).filter(|call| call.succeeded).filter(gives);
+    early.flat_map(|call| call.keys.clone()).chain(keys(steady)).collect()
+}
