@@ -82,7 +82,7 @@ def test_the_tags_of_localstack_take_any_id_and_material(dev):
     sec1 = PAIR.private_bytes(Encoding.DER, PrivateFormat.TraditionalOpenSSL, NoEncryption())
     key = create(sec1, KeySpec="ECC_NIST_P256", KeyUsage="SIGN_VERIFY")
     assert load_der_public_key(kms.get_public_key(KeyId=key)["PublicKey"]) == PAIR.public_key()
-    for name, is_multi_region in [("orders", False), ("everywhere", True)]:
+    for name, is_multi_region in [("orders", False), ("everywhere", True), (ID, True)]:
         made = kms.create_key(Tags=[{"TagKey": "_custom_id_", "TagValue": name}], MultiRegion=is_multi_region)
         assert kms.describe_key(KeyId=name)["KeyMetadata"]["Arn"] == made["KeyMetadata"]["Arn"]
 

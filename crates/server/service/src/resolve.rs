@@ -13,7 +13,7 @@ use keyward_model::{
 };
 use keyward_state::{Key, State};
 
-use crate::emulation::id_for_name;
+use crate::emulation::{CUSTOM_ID_TAG, id_for_name};
 use crate::identities::development::is_development;
 use crate::resolve;
 
@@ -44,7 +44,9 @@ impl<'a> KeyResolver<'a> {
                 (*account, self.state.alias(*account, name).map(|alias| alias.target))
             }
         };
-        let key = id.and_then(|id| self.state.key(&id)).filter(|key| key.account == account);
+        let key = id
+            .and_then(|id| self.state.key(&id).or_else(|| self.in_other_form(id)))
+            .filter(|key| key.account == account);
         if key.is_some() || account != self.account {
             return Ok(key);
         }
@@ -101,6 +103,15 @@ impl<'a> KeyResolver<'a> {
             .into_iter()
             .map(|it| id_for_name(text, it))
             .find(|id| self.state.key(id).is_some())
+    }
+
+    /// In a development Region, a chosen id may have lost or gained its `mrk-`.
+    #[cold]
+    fn in_other_form(&self, id: KeyId) -> Option<&'a Arc<Key>> {
+        let other = KeyId::from_parts(!id.is_multi_region(), *id.bytes());
+        self.state
+            .key(&other)
+            .filter(|key| is_development(self.state) && key.tags.contains_key(CUSTOM_ID_TAG))
     }
 
     fn parse_arn(&self, text: &str, rest: &str, alias: bool) -> Result<KeyReference, KmsError> {
