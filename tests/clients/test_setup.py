@@ -53,6 +53,8 @@ def new_ciphertext(fleet):
         ("nodes =", "nodse =", "nodse", "unknown field"),
         ('"file"', '"hsm"', "hsm", "unknown variant"),
         ('"file"', '"pkcs11"', "pkcs11", "module"),
+        ('"file"', '"pkcs11"\nmodule = "/m.so"\npin_file = "/pin"', "pkcs11", "token_label"),
+        ('"file"', '"file"\npath = "/etc/{hots}"', "hots", "placeholder"),
         ('"file"', '"shamir"', "shamir", "shares"),
         ('"file"', '"file"\npaht = "x"', "paht", "paht"),
         ('"/var/backups/keyward/eu-west-1"', '"backups"', '"backups"', "absolute path"),

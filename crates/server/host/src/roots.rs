@@ -255,6 +255,11 @@ pub async fn root(
                 format,
                 &[("NodeId", json!(node)), ("RootId", json!(id)), ("Removed", json!(root))],
             );
+            if format == Format::Table {
+                outln!(
+                    "\nUntil the next snapshot, backups open only with the old root or the recovery key."
+                );
+            }
         }
         RootCommand::TakeShare { node, root } => {
             let client = connect.operator()?;

@@ -169,7 +169,12 @@ async fn with_region(
         }
     }
     directory.remove_other_kits()?;
-    if !today.differences.is_empty() {
+    if !admitted.is_empty() && !admitted.iter().any(|kind| kind == described.provider()) {
+        errln!(
+            "warning: the Region admits no root of the kind {}. Correct [root] in {DESCRIPTION} before you install a member's kit",
+            described.provider()
+        );
+    } else if !today.differences.is_empty() {
         errln!(
             "warning: the members have other settings than {DESCRIPTION}, and new nodes get theirs: {}. Install the \
              members' kits to change that, or correct the file with `keyward setup describe`",

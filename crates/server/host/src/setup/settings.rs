@@ -188,6 +188,14 @@ pub fn check(description: &Description) -> Result<(), Wrong> {
         }
         _ => {}
     }
+    for (name, value) in &description.root {
+        if value.as_str().is_some_and(|text| text.replace(HOST, "").contains(['{', '}'])) {
+            return Err(Wrong::at(
+                &format!("root.{name}"),
+                format!("the only placeholder is {HOST}"),
+            ));
+        }
+    }
     for host in &description.nodes {
         let config = config(description, host)
             .map_err(|why| Wrong::at(&culprit(description, host, &why), why))?;
@@ -197,6 +205,14 @@ pub fn check(description: &Description) -> Result<(), Wrong> {
                 Err(Wrong::at(&format!("settings.{setting}"), format!("{user} needs {setting}")))
             }
         };
+        let names_token =
+            ["token_label", "token_serial"].iter().any(|it| description.root.contains_key(*it));
+        if description.provider() == "pkcs11" && !names_token {
+            return Err(Wrong::at(
+                "root.provider",
+                "name the token with token_label or token_serial",
+            ));
+        }
         if description.balancer.is_some() {
             needs("aws.listen", config.aws.listen, "the balancer")?;
             needs("observe.listen", config.observe.listen, "the balancer")?;

@@ -360,9 +360,10 @@ fn operators(check: &mut Check, all: &[v1::Principal], has_outside: bool, now: i
         .filter(can_call)
         .filter(|it| !keyward_model::well_known::is_operator_of_restore(&it.arn));
     if named.count() < 2 {
+        let besides = if count > 1 { " besides that of the restore" } else { "" };
         check.add(
             list::ONE_OPERATOR,
-            "there is only one operator: if that key is lost, a node must be stopped to get another");
+            format!("there is only one operator{besides}: if that key is lost, a node must be stopped to get another"));
     }
     format!("{count} operators can call the Region")
 }
