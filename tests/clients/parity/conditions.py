@@ -75,7 +75,7 @@ RESOURCES = {
         GetOpenIDConnectProvider ListOpenIDConnectProviderTags RemoveClientIDFromOpenIDConnectProvider
         TagOpenIDConnectProvider UntagOpenIDConnectProvider UpdateOpenIDConnectProviderThumbprint""",
     ),
-    "instance profile": ["iam:GetInstanceProfile"],
+    "instance-profile": ["iam:GetInstanceProfile"],
     # The reference has no type for these. AWS's denials name an ARN such as arn:aws:iam::111122223333:user/.
     "path": named("iam", "ListGroups ListRoles ListUsers ListVirtualMFADevices"),
     "none": named("kms", "CreateKey GenerateRandom ListAliases ListKeys")

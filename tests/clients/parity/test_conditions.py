@@ -301,8 +301,10 @@ def iam_request(probe, action, kind):
         return {one: value for one, value in (values | others).items() if one in declared.required + declared.optional}
 
     values |= {"Url": f"https://path/{name}", "OpenIDConnectProviderArn": arn, "ClientID": "id", "ThumbprintList": []}
+    if kind == "instance-profile":
+        return {"InstanceProfileName": name}, f"{IAM}{kind}/{name}"
     creation = "CreateOpenIDConnectProvider" if kind == "oidc-provider" else f"Create{kind.title()}"
-    if kind not in ["path", "none"] and action != creation:
+    if kind not in ["path", "none", "instance-profile"] and action != creation:
         dev.call(creation, **request_for(actions.ACTIONS[creation], Tags=iam_tags(NAME=OLD_TAG)))
     if "AccessKeyId" in declared.required:
         values["AccessKeyId"] = dev.CreateAccessKey(UserName=name)["AccessKey"]["AccessKeyId"]
