@@ -5,6 +5,7 @@ use std::sync::OnceLock;
 
 use keyward_api::Request;
 use keyward_model::KeyId;
+use keyward_state::{Purpose, State};
 use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -51,6 +52,10 @@ pub struct WatchedCall {
     pub succeeded: bool,
     /// Whether a fault rule has selected it.
     pub is_injected: bool,
+}
+
+pub(crate) fn is_development(state: &State) -> bool {
+    state.region.as_ref().is_some_and(|facts| facts.purpose == Purpose::Dev)
 }
 
 /// Returns the id for which a name stands that is none, such as `test-key`. Emulators take any text,

@@ -13,8 +13,7 @@ use keyward_model::{
 };
 use keyward_state::{Key, State};
 
-use crate::emulation::{CUSTOM_ID_TAG, id_for_name};
-use crate::identities::development::is_development;
+use crate::emulation::{CUSTOM_ID_TAG, id_for_name, is_development};
 use crate::resolve;
 
 /// Resolves the keys and aliases of one caller.

@@ -344,6 +344,7 @@ const OTHER_READERS: &[(&str, &str)] = &[
     ("server/host/src/break_glass.rs", "its own pending file"),
     ("tools/commands/src/audit/verify_export.rs", "compressed exports"),
     ("server/host/src/backup/", "snapshots"),
+    ("server/host/src/setup/install.rs", "a node's readiness"),
     ("tools/commands/src/bench/render.rs", "/proc"),
     ("tools/commands/src/diagnose/archive.rs", "a node's metrics"),
     ("tools/commands/src/file.rs", "files of any size, exactly"),

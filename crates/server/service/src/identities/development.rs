@@ -10,11 +10,12 @@ use arc_swap::ArcSwapOption;
 use keyward_env::Env;
 use keyward_hsm::CallerSecret;
 use keyward_model::{KmsError, PrincipalArn};
-use keyward_state::{Command, Purpose, State};
+use keyward_state::{Command, State};
 
 use super::Identities;
 use super::access_keys::AccessKeyUse;
 use crate::access::call::Caller;
+use crate::emulation::is_development;
 use crate::errors::hsm_error;
 
 /// The id and the secret of the fixed access key. Generated ids are longer.
@@ -26,10 +27,6 @@ pub(super) struct FixedAccessKey {
     /// The principal for which it signs. Without one, the access key does not exist.
     principal: OnceLock<PrincipalArn>,
     open: ArcSwapOption<AccessKeyUse>,
-}
-
-pub(crate) fn is_development(state: &State) -> bool {
-    state.region.as_ref().is_some_and(|facts| facts.purpose == Purpose::Dev)
 }
 
 impl<E: Env> Identities<E> {

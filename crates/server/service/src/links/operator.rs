@@ -17,8 +17,8 @@ use super::{
     POLL_INTERVAL, PROMOTIONS_PER_COMMAND, PeerBundle, RegionLinks, RegionsStatus,
 };
 use crate::access::call::OperatorCall;
+use crate::emulation::is_development;
 use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
-use crate::identities::development::is_development;
 use crate::messages::{LeaderCommand, LeaderResponse, LinkReport};
 use crate::resolve::{host_of, region_name};
 

@@ -7,7 +7,7 @@ use keyward_model::EntityKind;
 use keyward_policy::{PolicyKind, PrincipalName};
 
 use super::Asked;
-use crate::Document;
+use crate::identities::document::Document;
 use crate::state::State;
 
 impl State {
