@@ -210,7 +210,7 @@ def test_the_continuous_backup_needs_only_a_web_identity(s3_regions, service, tm
 
 def test_commands_and_the_bench_assume_the_role_of_a_profile(regions, tmp_path):
     trusted, access = tmp_path / "trust", tmp_path / "access"
-    trusted.write_text(trust(ACCOUNT))
+    trusted.write_text(trust(f"arn:aws:iam::{ACCOUNT}:user/dev"))
     access.write_text(policy(allow("kms:*")))
     regions.keyward("role", "create", "of-a-profile", "--trust", trusted, "--account", ACCOUNT)
     regions.keyward("policy", "put", "all", "role/of-a-profile", access, "--account", ACCOUNT)

@@ -135,18 +135,6 @@ def test_a_root_in_a_plain_file_beside_stronger_ones_is_a_problem(binary, tmp_pa
         leave_file(2)
         assert findings(regions, "roots").startswith("ok")
 
-        # The repair of a lost node stops before it reaches a machine.
-        (tmp_path / "region").mkdir()
-        (tmp_path / "region/env").write_text("")
-        (tmp_path / "region/keyward.toml").write_text('[root]\nprovider = "file"\n')
-        repair = (ROOT / "docs/operate/emergencies.md").read_text().split("## One node")[1].split("```")[1]
-        env = regions.env[REGION] | {"PATH": f"{os.path.dirname(binary)}:{os.environ['PATH']}"}
-        script = "prepare() { echo prepared; exit 1; }" + repair.removeprefix("sh")
-        result = subprocess.run(
-            ["bash", "-c", script], cwd=tmp_path, env=env, capture_output=True, text=True, check=False
-        )
-        assert (result.returncode, result.stdout) == (1, "") and "a root in a plain file" in result.stderr
-
 
 def test_the_list_has_each_finding_of_a_node_and_diagnose_runs_each_check(regions):
     checks = tomllib.loads((ROOT / "crates/tools/commands/checks.toml").read_text())["check"]

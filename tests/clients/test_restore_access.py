@@ -100,7 +100,7 @@ def test_tombstones_carry_revocations(lost, source):
 
 def test_a_restore_ends_approvals_and_invitations(lost):
     restored = restore(lost, backup="later.snapshot")
-    assert lost.dev("approval list")["Approvals"] == []
+    assert column(lost.dev("approval list")["Approvals"], "Status") == ["Void"]
     assert restored["ApprovalsEnded"] == 1
     assert "does not know the invitation" in error_of_joining(lost.dev, lost.invitation)
 

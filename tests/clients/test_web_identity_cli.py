@@ -230,7 +230,7 @@ def test_credentials_that_an_sdk_has_obtained_need_their_option(job):
     job.run(*command, **variables)
     assert "--cert is missing" in job.fails(2, "key", "random", **variables)
     assert "AWS_REGION is missing" in job.fails(2, *command, **variables | {"AWS_REGION": None})
-    assert "session token" in job.fails(2, *command, **variables | {"AWS_SESSION_TOKEN": "a\nb"})
+    assert "AWS_SESSION_TOKEN is invalid" in job.fails(2, *command, **variables | {"AWS_SESSION_TOKEN": "a\nb"})
     assert "credentials belong" in job.fails(3, *command, **variables | {"AWS_SECRET_ACCESS_KEY": "wrong"})
 
     for change in ["--remove-client-id", "--add-client-id"]:

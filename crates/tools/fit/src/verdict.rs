@@ -50,8 +50,11 @@ fn doubts(
         all.filter(|((source, route), _)| is(source, route)).map(|(_, calls)| calls).sum()
     };
     let logged = count(&|source, route| {
-        let is_same = source.is_of_keyward && quotas.are_in_force && !route.is_empty();
-        source.was_throttled && (is_same || route.iter().any(is_of_aws))
+        let is_same = match source.is_of_keyward {
+            true => quotas.are_in_force && !route.is_empty(),
+            false => route.iter().any(is_of_aws),
+        };
+        source.was_throttled && is_same
     });
     let unpublished = count(&|source, route| {
         quotas.is_of_aws() && route.is_empty() && source.pool == Pool::MlKemCrypto
