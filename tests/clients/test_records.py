@@ -211,6 +211,7 @@ def test_a_denial_is_the_same_whether_another_account_s_entity_exists_or_not(reg
         values = {
             "UserName": name,
             "GroupName": name,
+            "InstanceProfileName": name,
             "RoleName": name,
             "PolicyName": name,
             "AccessKeyId": key,
