@@ -683,7 +683,7 @@ class TestIdentities:
             PolicyDocument=policy(ALL_KMS), AssumeRolePolicyDocument=trust(DEV), Tags=iam_tags(a="1"), TagKeys=["a"],
             AccessKeyId=user.credentials["AccessKeyId"], Status="Active", Description="text", VersionId="v1",
             Url="https://issuer.example", OpenIDConnectProviderArn=f"arn:aws:iam::{ACCOUNT}:oidc-provider/a.example",
-            ClientID="id", ThumbprintList=[])
+            ClientID="id", ThumbprintList=[], InstanceProfileName="web")
         for name, action in actions.ACTIONS.items():
             if action.service == "iam":
                 message = user.denied(name, **{parameter: values[parameter] for parameter in action.required})
