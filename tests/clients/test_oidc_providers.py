@@ -205,7 +205,8 @@ def test_an_approval_covers_one_url_with_an_at_sign(dev, guardians, url):
         with pytest.raises(ClientError) as failure:
             iam.create_open_id_connect_provider(Url="https://a:pass/word@a.example")
         assert failure.value.response["Error"]["Code"] == "ValidationError"
-        shown = [one["Parameters"]["url"] for one in second("approval list")["Approvals"]]
+        listed = second("approval list")["Approvals"]
+        shown = [one["Parameters"]["url"] for one in listed if one["Status"] != "Void"]
         assert sorted(shown) == [f"{url}/@prod", f"{url}/@test"]
         administrator(test)
         assert f"{url}/@test" in urls(dev) and f"{url}/@prod" not in urls(dev)
