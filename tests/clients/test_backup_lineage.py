@@ -3,6 +3,7 @@
 import datetime
 import os
 import shutil
+import time
 
 from backup_support import shifted_clock
 from follow_support import decrypts, protected
@@ -182,3 +183,35 @@ def test_an_invitation_right_after_a_restore_admits_its_machine(binary, tmp_path
             site.job("run", KEYWARD_ENDPOINTS=second.env["KEYWARD_ENDPOINTS"])
     with site.restored() as (_, app):
         join(app.regions, operator_of(app), "third")
+
+
+def test_of_two_histories_that_never_met_the_one_with_more_changes_is_the_base(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site("backup rule lift --reason test")
+        site(f"snapshot save {tmp_path}/early")
+        for name, users in [("busy", 3), ("later", 1)]:
+            site.restore(tmp_path / "early")
+            for number in range(users):
+                site(f"principal create {IAM}:user/{name}-{number} --kind user --out {tmp_path}/{name}-{number}")
+            site.job("run", "--to", tmp_path / name)
+    restored = plan(site, "backup", "restore", "--from", tmp_path / "later", "--from", tmp_path / "busy")
+    assert restored["PrincipalsLost"] == [f"{IAM}:user/later-0"]
+    assert any("never learned of each other" in it for it in restored["Warnings"])
+
+
+def test_going_back_takes_the_closest_state_of_all_stores_and_names_a_lost_backup_rule(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site("backup rule lift --reason test")
+        site.job("run")
+        site(f"principal create {IAM}:user/between --kind user --out {tmp_path}/between")
+        site.job("run", "--to", tmp_path / "other")
+        at = int(time.time()) + 1
+        wait_until(lambda: time.time() > at + 1)
+        site(f"principal create {IAM}:user/after --kind user --out {tmp_path}/after")
+        with site.job.following():
+            wait_until(lambda: site.run("backup rule enable").returncode == 0)
+            encrypt_with_new_key(site)
+    sources = ["--from", site.job.store, "--from", tmp_path / "other"]
+    restored = plan(site, "backup", "restore", *sources, "--at", time.strftime("%FT%TZ", time.gmtime(at)))
+    assert restored["PrincipalsLost"] == [f"{IAM}:user/after"]
+    assert any("backup rule enable" in it for it in restored["Warnings"])

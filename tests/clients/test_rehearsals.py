@@ -255,6 +255,15 @@ def test_an_old_snapshot_and_one_without_a_usable_material_do_not_pass(site, reh
     assert report["Keys"] == 0 and "has no key" in report["Warnings"][0]
 
 
+def test_several_sources_are_merged_as_in_a_restore(site, rehearse, tmp_path):
+    site.job("fetch", "--from", site.directory / "no-keys", "--snapshot", tmp_path / "early")
+    for first in [site.directory / "no-keys", tmp_path / "early"]:
+        sources = ["--recovery-key", site.key, "--from", first, "--from", site.job.store]
+        report, _ = rehearse(*sources)
+        assert (report["Passed"], report["MaterialsPassed"]) == (True, site.materials)
+    assert "one snapshot alone" in rehearse(*sources, "--name", "any", status=2)[1]
+
+
 def test_a_wrong_key_and_the_root_of_another_region_fail(site, rehearse):
     other = next((site.regions.data / OTHER_REGION).glob("*/keyward.toml"))
     for opener in ("--recovery-key", site.directory / "wrong.key"), ("--config", other):

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use keyward_state::{HistoryId, JournalPosition, Place, sort_by_rank};
+use keyward_state::{HistoryId, JournalPosition, Place, Precedence, sort_by_precedence};
 
 use crate::header::Branch;
 
@@ -32,6 +32,13 @@ impl Standing {
     #[must_use]
     pub fn rank(&self) -> Option<u64> {
         self.branch.map(|branch| branch.rank)
+    }
+
+    /// Returns its place in the order of a restore.
+    #[must_use]
+    pub fn precedence(&self) -> Option<Precedence> {
+        let Branch { rank, stretch } = self.branch?;
+        Some(Precedence { rank, number: self.number(), history: self.history, stretch })
     }
 
     /// Returns what a state needs to tell whether it includes this one.
@@ -93,8 +100,9 @@ impl<T> Catalog<T> {
             }
             groups.push(history);
         }
-        sort_by_rank(&mut groups, |all| {
-            all.last().map_or((None, 0), |it| (it.rank(), it.taken_ms))
+        sort_by_precedence(&mut groups, |all| {
+            all.last()
+                .map_or((None, 0), |it| (it.standing.and_then(|it| it.precedence()), it.taken_ms))
         });
         let mut catalog =
             Self { snapshots: Vec::new(), histories: Vec::new(), by_id: BTreeMap::new() };
@@ -150,11 +158,7 @@ impl<T> Catalog<T> {
     /// Returns whether only times say which snapshot is the newest.
     #[must_use]
     pub fn is_guessed(&self) -> bool {
-        let mut ends = self.ends();
-        let (newest, before) = (ends.next(), ends.next());
-        newest.zip(before).is_some_and(|(newest, before)| {
-            newest.rank().zip(before.rank()).is_none_or(|(newest, before)| newest == before)
-        })
+        self.ends().take(2).any(|end| end.rank().is_none()) && self.histories.len() > 1
     }
 }
 
@@ -187,6 +191,14 @@ mod tests {
             let catalog = Catalog::new(all.collect::<Vec<_>>().into_iter().rev().collect());
             assert_eq!(names(&catalog), order.map(|(name, _)| name));
             assert!(!catalog.is_guessed());
+        }
+    }
+
+    #[test]
+    fn no_times_change_the_order_of_histories_with_the_same_rank() {
+        for [first_ms, second_ms] in [[10, 20], [20, 10]] {
+            let all = [listed((1, 9), Some(2), first_ms), listed((2, 4), Some(2), second_ms)];
+            assert_eq!(names(&Catalog::new(all.into())), [(2, 4), (1, 9)]);
         }
     }
 

@@ -81,7 +81,7 @@ pub use apply::apply;
 pub use backups::journal::{
     Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
 };
-pub use backups::lineage::{Place, StateLineage, TrailEnd};
+pub use backups::lineage::{Place, Precedence, StateLineage, TrailEnd};
 pub use backups::reports::{BackupRecord, InBackups, Retention};
 pub use backups::stores::StoreRecord;
 pub use budgets::limits::{BudgetScope, BudgetUse};
@@ -156,7 +156,7 @@ pub use region_summary::RegionSummary;
 pub use replication::feed::FeedEntry;
 pub use replication::home_rows::{Comparison, HomeRow};
 pub use replication::reconciliation::Reconciliation;
-pub use restore::guesses::sort_by_rank;
+pub use restore::guesses::sort_by_precedence;
 pub use restore::keys::{LossCause, MergedKeys};
 pub use restore::rehearsal::RehearsalAuthority;
 pub use restore::revocations::EndedAccess;

@@ -158,8 +158,8 @@ impl StoreCatalog {
         let newest = self.snapshots().last()?;
         for part in self.last_parts().filter(|it| self.order.of_history(&it.history).is_empty()) {
             let ranks = standing_of(store, part).await.and_then(|it| it.rank().zip(newest.rank()));
-            let order = ranks.map(|(own, other)| own.cmp(&other)).filter(|order| order.is_ne());
-            if order.map_or(part.taken_ms > newest.taken_ms, |order| order.is_gt()) {
+            // With the same rank, neither history has merged the other.
+            if ranks.map_or(part.taken_ms > newest.taken_ms, |(own, other)| own >= other) {
                 return Some(part);
             }
         }

@@ -20,8 +20,8 @@ pub fn guess_of_newest(catalog: &StoreCatalog) -> Option<String> {
     let newest = catalog.snapshots().last().filter(|_| catalog.order.is_guessed())?;
     Some(format!(
         "Only its time says that {} is the newest snapshot: the store has histories from before Region \
-         version 18, or two that have never learned of each other. Keys and revocations come from all of \
-         them, but principals and settings only from the first source. --snapshot-name chooses another.",
+         version 18. Keys and revocations come from all of them, but principals and settings only from \
+         the first source. --snapshot-name chooses another.",
         newest.object.name()
     ))
 }

@@ -18,12 +18,12 @@ use clap::{ArgGroup, Args};
 use futures_util::FutureExt;
 use keyward_commands::signals::on_stop_signal;
 use keyward_env::{Env, RealEnv};
+use keyward_object_store::S3Options;
 use keyward_terminal::output::{Format, errln};
 use keyward_terminal::{ConnectArgs, Exit, Failure};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
 
-use super::StoreArgs;
 use report::Report;
 use work_directory::WorkDirectory;
 
@@ -52,8 +52,12 @@ pub struct RehearseArgs {
     /// [default: $RUNTIME_DIRECTORY, $XDG_RUNTIME_DIR or /dev/shm]
     #[arg(long, env = "KEYWARD_BACKUP_WORK_DIR", value_name = "DIR")]
     work_dir: Option<PathBuf>,
+    /// A backup store (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a
+    /// lost node. Give it once for each source, as for `keyward backup restore`
+    #[arg(long, alias = "to", env = "KEYWARD_BACKUP_STORE", value_name = "STORE", required = true)]
+    from: Vec<String>,
     #[command(flatten)]
-    store: StoreArgs,
+    s3: S3Options,
 }
 
 fn parse_age(text: &str) -> Result<Duration, String> {
@@ -101,7 +105,15 @@ async fn run(
     stopped: impl Future<Output = Failure>,
 ) -> Result<Report, Failure> {
     let mut stopped = std::pin::pin!(stopped);
-    args.store.open(connect)?;
+    if args.name.is_some() && args.from.len() > 1 {
+        return Err(Failure::usage(
+            "--name rehearses one snapshot alone, but there are several sources",
+        )
+        .next("pass only its store as --from, or omit --name"));
+    }
+    for source in args.from.iter().filter(|it| it.contains("://")) {
+        super::open(connect, source, &args.s3)?;
+    }
     let allow_unlocked = restore::allows_unlocked(args)?;
     // The port stays taken until the node starts, so that another run does not choose it.
     let no_port = |error| Failure::new(format!("cannot listen on loopback: {error}"));

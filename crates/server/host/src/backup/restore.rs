@@ -88,26 +88,11 @@ pub fn parse_options<'a>(
 }
 
 pub async fn restore(connect: &ConnectArgs, options: RestoreFromStore) -> Result<(), Failure> {
-    let RestoreFromStore { from, kit, wanted, restore: mut args, s3 } = options;
-    let (mut stores, is_chosen) =
-        (Vec::new(), wanted.at.is_some() || wanted.snapshot_name.is_some());
-    for source in &from {
-        let path = PathBuf::from(source);
-        if path.is_file() && !is_chosen && args.file == Path::new("") {
-            args.file = path;
-        } else if path.is_file() || data_directory(&path).join("state").is_dir() {
-            args.tombstones.push(path);
-        } else {
-            if !source.contains("://") && !path.exists() {
-                return Err(Failure::new(format!("{source} does not exist")).next(
-                    "pass --from a store, a snapshot file or a data directory, or mount its volume",
-                ));
-            }
-            stores.push(super::open(connect, source, &s3)?);
-        }
-    }
-    let machine = kit.map(|kit| crate::setup::Restoring::begin(&kit, &mut args)).transpose()?;
-    let restore = Restore { args, stores, wanted };
+    let RestoreFromStore { from, kit, wanted, restore: args, s3 } = options;
+    let mut restore = Restore { args, stores: Vec::new(), wanted };
+    restore.add_sources(connect, &from, &s3)?;
+    let begin = |kit: PathBuf| crate::setup::Restoring::begin(&kit, &mut restore.args);
+    let machine = kit.map(begin).transpose()?;
     restore.run(connect, Some(connect.output), &std::env::temp_dir()).await?;
     machine.map_or(Ok(()), crate::setup::Restoring::start)
 }
@@ -120,6 +105,31 @@ pub struct Outcome {
 }
 
 impl Restore {
+    /// Adds the values of `--from`.
+    pub fn add_sources(
+        &mut self,
+        connect: &ConnectArgs,
+        sources: &[String],
+        s3: &S3Options,
+    ) -> Result<(), Failure> {
+        let is_chosen = self.wanted.at.is_some() || self.wanted.snapshot_name.is_some();
+        for source in sources {
+            let path = PathBuf::from(source);
+            if path.is_file() && !is_chosen && self.args.file == Path::new("") {
+                self.args.file = path;
+            } else if path.is_file() || data_directory(&path).join("state").is_dir() {
+                self.args.tombstones.push(path);
+            } else if source.contains("://") || path.exists() {
+                self.stores.push(super::open(connect, source, s3)?);
+            } else {
+                return Err(Failure::new(format!("{source} does not exist")).next(
+                    "pass --from a store, a snapshot file or a data directory, or mount its volume",
+                ));
+            }
+        }
+        Ok(())
+    }
+
     /// Downloads below `directory`. With a `format`, shows the plan and the result.
     pub async fn run(
         self,
@@ -164,7 +174,7 @@ impl Restore {
             let (source, snapshot) =
                 wanted.fetch(&stores, (&mut args, format.is_none()), downloads.path()).await?;
             (fetched, location) = (Some(snapshot), source.store.url(&snapshot.object.object.name));
-            guess = earlier::guess_of_newest(&source.contents.catalog);
+            guess = earlier::guess_of_newest(&source.contents.catalog).or(sources::tie(&stores));
         }
         let base = args.header()?;
         let mut contents = sources::read(&stores, (&base, fetched), downloads.path()).await?;
@@ -184,12 +194,10 @@ impl Wanted {
         (args, is_rehearsal): (&mut RestoreArgs, bool),
         directory: &Path,
     ) -> Result<(&'a StoreSource, &'a Snapshot), Failure> {
-        let first_with = |has: &dyn Fn(&Snapshot) -> bool| -> &'a StoreSource {
-            let found = stores.iter().find(|it| it.contents.catalog.snapshots().iter().any(has));
-            found.unwrap_or(&stores[0])
-        };
         let (name, mut file) = (self.snapshot_name.as_deref(), directory.join("newest"));
-        let source = first_with(&|it| name.is_none_or(|name| it.object.name() == name));
+        let is_named = |it: &Snapshot| name.is_none_or(|name| it.object.name() == name);
+        let found = stores.iter().find(|it| it.contents.catalog.snapshots().iter().any(is_named));
+        let source: &StoreSource = found.unwrap_or(&stores[0]);
         let chain = Chain::find(source.with_catalog(), Choice { name, at: None }, &file).await?;
         let recoverable = source.contents.manifest.as_ref().and_then(|it| it.recoverable.as_ref());
         if let Some(last) = recoverable.and_then(|it| it.strip_prefix(SNAPSHOTS)?.strip_prefix('/'))
@@ -220,8 +228,8 @@ impl Wanted {
         if let Some(at) = self.at {
             args.later.newest = Some(std::mem::replace(&mut file, directory.join("earlier")));
             args.later.undo.clone_from(&self.undo);
-            let (then, choice) =
-                (first_with(&|it| it.taken_ms <= at.0), Choice { name: None, at: self.at });
+            let then = sources::closest(stores, at).await?;
+            let choice = Choice { name: None, at: self.at };
             Chain::find(then.with_catalog(), choice, &file).await?.write_whole(&file).await?;
         }
         args.file = file;

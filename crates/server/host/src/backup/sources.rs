@@ -9,14 +9,14 @@ use keyward_model::Timestamp;
 use keyward_node::{FetchedEnd, StoreContents, StoredEnd, StoredTrail, UnreadFile};
 use keyward_object_store::Store;
 use keyward_snapshot::Header;
-use keyward_state::{Place, TrailEnd, sort_by_rank};
+use keyward_state::{Place, Precedence, TrailEnd, sort_by_precedence};
 use keyward_terminal::Failure;
 
 use super::catalog::{Snapshot, StoreCatalog, Trust};
 use super::chain::{Chain, Choice, Gaps};
 use super::contents::{Contents, fetch_trail};
-use super::earlier;
 use super::layout::TrailName;
+use super::{earlier, parts};
 
 /// A store that a restore reads.
 pub struct StoreSource {
@@ -145,10 +145,51 @@ pub fn sort(stores: &mut [Rc<StoreSource>]) {
             source.contents.catalog.last_parts().filter(|it| Some(it.history) == history(source));
         parts.map(|part| part.end.number).chain(source.newest().map(Snapshot::number)).max()
     };
-    sort_by_rank(stores, |it| it.newest().map_or((None, i64::MIN), |it| (it.rank(), it.taken_ms)));
+    sort_by_precedence(stores, |source| {
+        let (newest, number) = (source.newest(), number(source).unwrap_or(0));
+        let own = newest.and_then(|it| it.standing?.precedence());
+        (own.map(|it| Precedence { number, ..it }), newest.map_or(i64::MIN, |it| it.taken_ms))
+    });
     stores.reverse();
     let newest = stores.first().and_then(|source| history(source));
     stores.sort_by_key(|it| std::cmp::Reverse((history(it) == newest).then(|| number(it))));
+}
+
+/// Returns the store that has the last state from that time or earlier. `stores` are sorted, and not empty.
+pub async fn closest(stores: &[Rc<StoreSource>], at: Timestamp) -> Result<&StoreSource, Failure> {
+    let mut best = (None, &*stores[0]);
+    for source in stores.iter().filter(|_| stores.len() > 1) {
+        let Some(snapshot) = source.contents.catalog.order.at(at.0) else { continue };
+        let mut last_ms = snapshot.taken_ms;
+        if let Some(standing) = snapshot.standing {
+            parts::scan(&source.store, Some(&standing.history), |part| {
+                if part.taken_ms <= at.0 {
+                    last_ms = last_ms.max(part.taken_ms);
+                }
+            })
+            .await?;
+        }
+        if Some(last_ms) > best.0 {
+            best = (Some(last_ms), source);
+        }
+    }
+    Ok(best.1)
+}
+
+/// Describes how the base was chosen, if the lineage does not order the two newest histories. `stores` are sorted.
+pub fn tie(stores: &[Rc<StoreSource>]) -> Option<String> {
+    let mut ends = stores.iter().flat_map(|it| it.contents.catalog.order.ends());
+    let newest = ends.next()?;
+    let history = |end: &Snapshot| end.standing.map(|it| it.history);
+    let rank = newest.rank()?;
+    let rival = ends.find(|it| it.rank() == Some(rank) && history(it) != history(newest))?;
+    Some(format!(
+        "{} and {} end two histories that have never learned of each other. Keys and revocations come \
+         from both, but principals and settings only from the first, which has more changes. \
+         --snapshot-name chooses another.",
+        newest.object.name(),
+        rival.object.name()
+    ))
 }
 
 fn unreadable(name: &str, places: Vec<Place>, is_newest: bool, why: &str) -> StoredEnd {

@@ -56,6 +56,20 @@ impl Place {
     }
 }
 
+/// Orders states without a clock. None comes before one that it has followed from or merged. Of siblings with
+/// the same rank, the one with more changes comes last.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Precedence {
+    /// The rank of the state's history.
+    pub rank: u64,
+    /// The number of its last change.
+    pub number: u64,
+    /// Its history.
+    pub history: HistoryId,
+    /// The stretch of its last change.
+    pub stretch: u64,
+}
+
 /// As much of a stretch as a state has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Stretch {
@@ -116,6 +130,13 @@ impl State {
     #[must_use]
     pub fn rank(&self) -> Option<u64> {
         self.backups.lineage.as_ref().map(|lineage| lineage.rank)
+    }
+
+    /// Returns the state's place in the order of a restore. `None` before Region version 18.
+    #[must_use]
+    pub fn precedence(&self) -> Option<Precedence> {
+        let StateLineage { rank, history, stretch, .. } = *self.backups.lineage.as_deref()?;
+        Some(Precedence { rank, number: self.journal().changes.total, history, stretch })
     }
 
     /// Returns where the state stands. `None` before Region version 11.

@@ -22,12 +22,23 @@ pub(super) struct Aliases<'a>(BTreeMap<(AccountId, AliasName), Claim<'a>>);
 struct Claim<'a> {
     holder: KeyVersion<'a>,
     alias: Arc<Alias>,
+    /// Whether a sibling of the same rank has given it to another key.
+    is_contested: bool,
 }
 
 impl Claim<'_> {
     fn has_replaced(&self, other: &Self) -> bool {
         self.alias.updated > other.alias.updated
             && self.holder.state.may_have_had(other.holder.state, other.alias.updated)
+    }
+
+    /// Returns whether the lineage does not say which of two targets is right.
+    fn ties_with(&self, other: &Self) -> bool {
+        let [own, theirs] = [self, other].map(|it| it.holder.state.rank());
+        self.alias.target != other.alias.target
+            && own.is_some_and(|own| Some(own) == theirs)
+            && !self.has_replaced(other)
+            && !other.has_replaced(self)
     }
 
     /// If siblings have both changed an alias, the higher rank wins.
@@ -48,7 +59,7 @@ impl<'a> Aliases<'a> {
                 head.state.alias(slot.0, &slot.1).is_none()
                     && (head.at > holder.at || head.state.may_have_had(holder.state, alias.updated))
             });
-            let claim = Claim { holder: *holder, alias };
+            let claim = Claim { holder: *holder, alias, is_contested: false };
             match self.0.entry(slot) {
                 entry if is_deleted => drop(report.changed_aliases.insert(entry.key().clone())),
                 Entry::Vacant(entry) => drop(entry.insert(claim)),
@@ -56,9 +67,13 @@ impl<'a> Aliases<'a> {
                     if entry.get().alias.target != claim.alias.target {
                         report.changed_aliases.insert(entry.key().clone());
                     }
-                    if claim.wins_over(entry.get()) {
-                        entry.insert(claim);
+                    let known = entry.get_mut();
+                    let is_same = known.alias.target == claim.alias.target;
+                    let is_tied = claim.ties_with(known);
+                    if claim.wins_over(known) {
+                        *known = Claim { is_contested: is_same && known.is_contested, ..claim };
                     }
+                    known.is_contested |= is_tied;
                 }
             }
         }
@@ -106,7 +121,12 @@ impl Tx<'_> {
         }
     }
 
-    pub(super) fn merge_aliases(&mut self, Aliases(wanted): Aliases<'_>, report: &mut MergedKeys) {
+    pub(super) fn merge_aliases(
+        &mut self,
+        Aliases(mut wanted): Aliases<'_>,
+        report: &mut MergedKeys,
+    ) {
+        wanted.retain(|_, claim| !claim.is_contested);
         let mut recounted: BTreeSet<KeyId> = BTreeSet::new();
         for (slot, known) in &self.state.keys.aliases().clone() {
             if wanted.get(slot).is_none_or(|it| it.alias.target != known.target) {

@@ -3,18 +3,22 @@
 
 use keyward_model::Timestamp;
 
+use crate::backups::lineage::Precedence;
 use crate::ids::HistoryId;
 use crate::links::rows::Cursor;
 use crate::state::State;
 
-/// Sorts states or histories, oldest first. `of` returns the rank and the time of each. The time only
-/// separates equal ranks, and gives a place to what has no rank.
-pub fn sort_by_rank<T, Time: Copy + Ord>(all: &mut [T], of: impl Fn(&T) -> (Option<u64>, Time)) {
+/// Sorts states or histories, oldest first. `of` returns the precedence and the time of each. The time only
+/// gives a place to what has no precedence.
+pub fn sort_by_precedence<T, Time: Copy + Ord>(
+    all: &mut [T],
+    of: impl Fn(&T) -> (Option<Precedence>, Time),
+) {
     let keys: Vec<_> = all.iter().map(&of).collect();
     all.sort_by_cached_key(|one| {
-        let (rank, time) = of(one);
+        let (own, time) = of(one);
         let of_earlier = || keys.iter().filter(|it| it.1 < time).filter_map(|it| it.0).max();
-        (rank.or_else(of_earlier), rank.is_none(), time)
+        (own.or_else(of_earlier), own.is_none(), time)
     });
 }
 

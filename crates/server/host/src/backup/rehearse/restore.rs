@@ -132,8 +132,9 @@ async fn restore(connect: &ConnectArgs, args: &RehearseArgs, task: Task) -> Resu
     let options = options.chain(args.share.iter().map(|file| ("--share", file.into())));
     let mut restore =
         Restore { args: parse_options(options)?, stores: Vec::new(), wanted: Wanted::default() };
-    let (store, mut named) = (args.store.open(connect)?, None);
-    if let Some(name) = args.name.as_deref() {
+    let mut named = None;
+    if let (Some(name), [store]) = (args.name.as_deref(), &args.from[..]) {
+        let store = crate::backup::open(connect, store, &args.s3)?;
         restore.args.file = directory.join("snapshot");
         let (catalog, file) =
             (StoreCatalog::read(&store, Trust::Labels).await?, &restore.args.file);
@@ -142,7 +143,7 @@ async fn restore(connect: &ConnectArgs, args: &RehearseArgs, task: Task) -> Resu
         chain.write_whole(file).await?;
         named = Some(store.url(&chain.snapshot.object.object.name));
     } else {
-        restore.stores.push(store);
+        restore.add_sources(connect, &args.from, &args.s3)?;
     }
     let Outcome { restored, base: (header, location) } =
         restore.run(connect, None, &directory).await?;

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use keyward_env::{Env, RealEnv};
 use keyward_raft::{POSITION_ROW, read_stopped_stores, state_position};
 use keyward_service::snapshot_of_stopped_node;
-use keyward_state::{Batch, MemStore, State, Store, StoreSnapshot, Table, sort_by_rank};
+use keyward_state::{Batch, MemStore, State, Store, StoreSnapshot, Table, sort_by_precedence};
 use keyward_terminal::Failure;
 
 use super::sources::{data_directory, read_directory};
@@ -34,7 +34,9 @@ pub async fn snapshot_newest_directory(args: &RestoreArgs, file: &Path) -> Resul
         let source = RealEnv.blocking(move || read_directory(path, region_id)).await?;
         states.extend(source.content.states().next().map(|state| (directory, state.clone())));
     }
-    sort_by_rank(&mut states, |(_, it)| (it.rank(), (it.journal().changes.total, it.time)));
+    sort_by_precedence(&mut states, |(_, it)| {
+        (it.precedence(), (it.journal().changes.total, it.time))
+    });
     let newest = states.pop().and_then(|(path, it)| Some((path, it.region.clone()?, it)));
     let Some((directory, facts, state)) = newest else {
         return Err(Failure::usage("no source has a Region's state").next("name one with --from"));

@@ -10,7 +10,7 @@ use keyward_model::{KeyId, Timestamp};
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::{
     EndedAccess, RegionFacts, RestorePlan, State, Timers, is_deleted_later, preview_restore,
-    sort_by_rank,
+    sort_by_precedence,
 };
 use keyward_terminal::{ConnectArgs, Failure};
 
@@ -83,7 +83,7 @@ impl Plan {
         let mut sources = Sources::read(&offline_hsm, args, facts.region_id).await?;
         let ends = Ends::merge(store, (args, &offline_hsm), &backup.state, &mut sources).await?;
         let mut states: Vec<_> = sources.states().chain([&backup.state]).collect();
-        sort_by_rank(&mut states, |state| (state.rank(), state.time));
+        sort_by_precedence(&mut states, |state| (state.precedence(), state.time));
         let had_backup_rule = states.last().is_some_and(|state| state.journal().is_required);
         let recorded = states.last().into_iter().flat_map(|state| state.store_records());
         let recorded = BTreeSet::from_iter(recorded.filter(|it| !it.is_lost).map(|it| &it.store));
@@ -100,7 +100,9 @@ impl Plan {
         // The nodes may have moved since the backup.
         let mut members = backup.position.members.clone();
         let mut stored: Vec<_> = sources.all[args.tombstones.len()..].iter().collect();
-        sort_by_rank(&mut stored, |source| (source.state().rank(), source.state().time));
+        sort_by_precedence(&mut stored, |source| {
+            (source.state().precedence(), source.state().time)
+        });
         members.extend(stored.into_iter().flat_map(|source| source.members.clone()));
         if !args.rehearsal {
             let running = query_members(&first.tls(), &members).await?;

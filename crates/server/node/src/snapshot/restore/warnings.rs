@@ -163,12 +163,16 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         ),
         (
             result.journal().is_required && !ended.merged.materials.is_empty(),
-            "Until then, the key material that was merged only decrypts.",
+            "The key material that was merged only decrypts, until the job has stored it.",
+        ),
+        (
+            plan.had_backup_rule && !result.journal().is_required,
+            "The backup rule was turned on after the backup, and is off again. Once the job runs, run \
+             `keyward backup rule enable`.",
         ),
         (
             args.later.newest.is_some(),
-            "What was deleted, revoked or disabled after --at stays so. A key whose policy or tags were \
-             changed since has the earlier ones, and is disabled. --undo NAME takes back every later \
+            "What was deleted, revoked or disabled after --at stays so. --undo NAME takes back every later \
              change of one key, access key, principal or IAM entity.",
         ),
         (
@@ -183,7 +187,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
             !ended.merged.closed_keys.is_empty(),
             "The keys in KeysKeptDisabled are disabled, because two histories disagree about their \
              state, policy, tags or deletion, because their newest material, state or policy is lost, or because \
-             --at has taken back a change. Check each one \
+             --at has taken back a change of their policy or tags. Check each one \
              before you enable it, and rotate any whose material is lost.",
         ),
         (

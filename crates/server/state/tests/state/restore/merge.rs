@@ -335,6 +335,31 @@ fn no_clock_decides_between_siblings_that_have_changed_one_user_or_alias() {
 }
 
 #[test]
+fn no_clock_decides_between_siblings_of_the_same_rank() {
+    let name: keyward_model::AliasName = "alias/a".parse().expect("an alias");
+    let end = |history: u8, second: u8, target: u8| {
+        let mut region = Region::new();
+        region.merge(history, &[], 0);
+        let (account, name) = (account(), name.clone());
+        region.run(second, Command::UpdateAlias { account, name, target: key(target) });
+        region.run(second + 1, tag(2, &target.to_string()));
+        region
+    };
+    for ([first, second], base) in
+        [[110, 150], [150, 110]].into_iter().flat_map(|it| [(it, 0), (it, 1)])
+    {
+        let mut ends = [end(100, first, 2), end(101, second, 3)];
+        ends[0].run(first + 2, create(key(4), 4));
+        assert_eq!(ends[0].state.rank(), ends[1].state.rank());
+        let source = ends[1 - base].source();
+        let merged = ends[base].merge(200, &[source], 0);
+        assert_eq!((ends[base].team(2), merged.closed_keys), ("2", [key(2)].into()));
+        assert_eq!(ends[base].state.alias(account(), &name), None);
+        assert_eq!(merged.changed_aliases, [(account(), name.clone())].into());
+    }
+}
+
+#[test]
 fn a_namesake_in_a_sibling_deletes_no_user() {
     for lost_at in [50, 150] {
         let [lost, mut restored] =
