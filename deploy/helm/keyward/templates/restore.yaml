@@ -31,29 +31,18 @@ spec:
     spec:
       {{- include "keyward.pod" . | nindent 6 }}
       restartPolicy: Never
-      initContainers:
-        - name: fetch
-          {{- include "keyward.container" . | nindent 10 }}
-          args:
-            - backup
-            - fetch
-            - --snapshot=/tmp/snapshot
-            {{- with $restore.snapshot }}
-            - {{ print "--name=" . | quote }}
-            {{- end }}
-          env: {{- include "keyward.storeVariables" . | nindent 12 }}
-          resources: {{ toJson .Values.backup.resources }}
-          volumeMounts: {{- include "keyward.storeMounts" . | nindent 12 }}
       containers:
         - name: restore
           {{- include "keyward.container" . | nindent 10 }}
           args:
-            - snapshot
+            - backup
             - restore
-            - /tmp/snapshot
+            - {{ print "--from=" (.Values.backup.s3.url | default (print "/mnt/store/" .Values.region)) | quote }}
+            {{- with $restore.snapshot }}
+            - {{ print "--snapshot-name=" . | quote }}
+            {{- end }}
             # No operator's key may stay on a node's volume. The operators of the snapshot keep theirs.
             - --operator-out=/run/discarded
-            - {{ print "--store=" (.Values.backup.s3.url | default (print "/mnt/store/" .Values.region)) | quote }}
             {{- range $number, $_ := $sources }}
             - --merge=/mnt/{{ $number }}/var/lib/keyward/data
             - --roots-of=/mnt/{{ $number }}/var/lib/keyward/data/roots.toml
