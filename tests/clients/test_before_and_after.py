@@ -1,5 +1,6 @@
 """What an approver compares, when a request becomes void, and what no operator can do alone."""
 
+import json
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -190,6 +191,24 @@ def test_a_request_is_void_once_a_name_in_it_means_somebody_else(site):
         assert "Void" in site.second.run(f"approval show {request}").stdout
 
 
+def test_a_request_for_a_user_is_void_once_that_is_another_one(binary):
+    with Regions(binary, "--nodes=1", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        site(f"principal create {IAM}:user/second --kind operator --out second")
+        site.second, admin = site.person("second"), site.new_user()
+        site(f"policy attach AdministratorAccess {admin.user}")
+        iam = site.aws("iam", site(f"access-key create {admin.arn}"))
+        site("approval require AddUserToGroup CreateAccessKey")
+        admin("group create team")
+        admin("user create twice")
+        with pytest.raises(iam.exceptions.ClientError) as waiting:
+            iam.create_access_key(UserName="twice")
+        requests = [admin.asks("group add-user team twice"), find(r"\b([0-9a-f]{16})\b", str(waiting.value))]
+        admin("user delete twice")
+        admin("user create twice")
+        assert [status(site, it) for it in requests] == ["Void", "Void"]
+
+
 def test_a_grant_voids_a_new_key_policy_unless_its_grantee_had_that_access(site):
     key = site.admin("key create")["Arn"]
     approved(site, site.admin, f"grant create {key} {site.admin.arn} Decrypt")
@@ -198,6 +217,21 @@ def test_a_grant_voids_a_new_key_policy_unless_its_grantee_had_that_access(site)
     assert status(site, request) == "Pending"
     approved(site, site.admin, f"grant create {key} {site.admin.arn} Encrypt")
     assert status(site, request) == "Void"
+
+
+def test_an_identity_policy_voids_a_new_key_policy_only_if_a_changed_statement_covers_its_holder(site):
+    key = site.admin("key create")["Arn"]
+    for name in ["covered", "uncovered"]:
+        site.admin(f"user create {name}")
+    present = json.loads(key_policy())
+    approved(site, site.admin, f"key policy put {key} -", stdin=json.dumps(present))
+    for_account = {"Effect": "Deny", "Principal": {"AWS": root(ACCOUNT)}, "Action": "kms:Sign", "Resource": "*"}
+    of_user = site.admin.asks(f"key policy put {key} -", stdin=key_policy(f"{IAM}:user/covered"))
+    of_account = site.admin.asks(f"key policy put {key} -", stdin=policy(*present["Statement"], for_account))
+    site.admin("policy attach KeywardKeyUser user/uncovered")
+    assert [status(site, it) for it in [of_user, of_account]] == ["Pending", "Void"]
+    site.admin("policy attach KeywardKeyUser user/covered")
+    assert status(site, of_user) == "Void"
 
 
 def test_a_change_of_the_rule_voids_each_request(site):

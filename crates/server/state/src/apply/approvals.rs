@@ -42,6 +42,7 @@ impl Tx<'_> {
         let (was, is) = (before.identities.entities(), after.identities.entities());
         let has_other_entities =
             is.iter().any(|(home, is)| was.get(home).is_none_or(|was| !was.rows.ptr_eq(&is.rows)));
+        let changed = has_other_entities.then(|| before.with_other_policies(&after));
         self.void_approvals(VoidCause::Outdated, |one| {
             let asked = one.asked();
             before.effects(&asked) != after.effects(&asked)
@@ -49,6 +50,7 @@ impl Tx<'_> {
                 || (has_other_entities
                     && (before.concerned_by(&asked) != after.concerned_by(&asked)
                         || before.named_by(&asked) != after.named_by(&asked)))
+                || changed.as_ref().is_some_and(|all| before.changes_statement_for(&asked, all))
                 || before.has_other_grantees(&after, &asked)
         });
     }

@@ -142,7 +142,8 @@ pub(super) fn grant<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) -> Ve
         let grantee =
             asked.parameter("granteePrincipal").or(asked.parameter("granteeServicePrincipal"));
         let what = format!("grant for {}", grantee.unwrap_or_default());
-        return vec![Effect::new(what, None::<&str>, asked.terms(&["operations", "constraints"]))];
+        let terms = ["operations", "constraints", "retiringPrincipal", "retiringServicePrincipal"];
+        return vec![Effect::new(what, None::<&str>, asked.terms(&terms))];
     }
     let id = asked
         .parameter("grantId")
