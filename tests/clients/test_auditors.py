@@ -85,6 +85,12 @@ def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(b
         assert events(operator, f"--account {OTHER_ACCOUNT} --outcome denied") == []
 
 
+def test_every_account_learns_of_an_identity_that_can_copy_its_records(operator, auditor, tmp_path):
+    before = len(events(auditor, "--event CreatePrincipal"))
+    operator(f"principal create arn:aws:iam::{OTHER_ACCOUNT}:user/copier --kind backup --out {tmp_path}/copier")
+    assert len(events(auditor, "--event CreatePrincipal")) == before + 1
+
+
 def test_an_operators_change_of_an_access_key_belongs_to_its_account(operator, auditor, outsider):
     key = operator(f"access-key create {outsider.arn}")["AccessKeyId"]
     operator(f"access-key disable {key}")

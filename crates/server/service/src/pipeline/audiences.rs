@@ -78,8 +78,8 @@ pub(super) fn of_rpc(state: &State, rpc: &Rpc, asked: &Asked<'_>) -> Audience {
                 return Audience::default();
             };
             let reaches_all = arn.kind() == EntityKind::Service
-                || state.principal(&arn).is_some_and(|it| it.kinds.operator)
-                || asked.items("kinds").any(|kind| kind == "operator");
+                || state.principal(&arn).is_some_and(|it| it.kinds.is_local())
+                || asked.items("kinds").any(|kind| matches!(kind, "operator" | "backup"));
             let others = if reaches_all { Others::All } else { Others::None };
             Audience { others, ..Audience::of(arn.account()) }
         }
