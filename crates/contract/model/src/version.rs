@@ -50,6 +50,8 @@ impl RegionVersion {
     pub const NODE_FACTS: Self = Self(18);
     /// A policy can name an account as `arn:aws:sts::ACCOUNT:root`.
     pub const STS_ROOTS: Self = Self(18);
+    /// A command removes a limited number of expired outcomes.
+    pub const GRADUAL_EXPIRY: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use keyward_model::Timestamp;
 use keyward_model::limits::{OUTCOME_KEPT_MS, OUTCOMES_KEPT_MAX};
+use keyward_model::{RegionVersion, Timestamp};
 
 use crate::codec;
 
@@ -16,6 +16,9 @@ use crate::tx::Tx;
 /// The most by which one command can age the recorded outcomes, in milliseconds, however far Region
 /// time has advanced since the previous command. It is the longest time that a call may take.
 const OUTCOME_GAP_MAX_MS: i64 = 60_000;
+/// The most outcomes that one command removes for their age. All those of a burst expire at once, and calls wait
+/// for the thread that applies commands.
+const EXPIRED_PER_COMMAND_MAX: usize = 256;
 
 impl State {
     /// Returns the outcome of a recently applied command.
@@ -47,11 +50,14 @@ impl Tx<'_> {
         self.batch.put(Table::Outcomes, id, codec::encode(&recorded));
         self.state.retries.outcomes.insert_mut(id, Arc::new(recorded));
         self.state.retries.outcome_ages.insert_mut((recorded_at, id), ());
+        let is_gradual = self.state.version() >= RegionVersion::GRADUAL_EXPIRY;
+        let mut left = if is_gradual { EXPIRED_PER_COMMAND_MAX } else { usize::MAX };
         while let Some(&(time, id)) = self.state.retries.outcome_ages.first().map(|(age, ())| age) {
-            let is_old = time.0 + OUTCOME_KEPT_MS < recorded_at.0;
+            let is_old = left > 0 && time.0 + OUTCOME_KEPT_MS < recorded_at.0;
             if !is_old && self.state.retries.outcomes.size() <= OUTCOMES_KEPT_MAX {
                 break;
             }
+            left = left.saturating_sub(1);
             self.state.retries.outcome_ages.remove_mut(&(time, id));
             self.state.retries.outcomes.remove_mut(&id);
             self.batch.delete(Table::Outcomes, id);

@@ -537,6 +537,21 @@ fn a_jump_of_region_time_expires_no_outcome() {
 }
 
 #[test]
+fn the_outcomes_of_a_burst_expire_over_several_commands() {
+    let (mut state, _) = crate::restore::region_of(keyward_state::RegionVersion::NEWEST);
+    let mut run = |number: u128, minutes: i64| {
+        let time = Timestamp(10_000_000_000 + minutes * 60_000);
+        let command = Command::SetDescription { key: key(2), description: String::new() };
+        let envelope = Envelope::new(number.to_be_bytes(), time, command);
+        drop(apply(&mut state, &mut Batch::default(), &envelope));
+        (1..=1000_u128).filter(|it| state.outcome(&it.to_be_bytes()).is_some()).count()
+    };
+    assert_eq!((1..=1000).map(|number| run(number, 0)).last(), Some(1000));
+    let left = Vec::from_iter((1..=14_u8).map(|it| run(2000 + u128::from(it), it.into())));
+    assert_eq!(left[9..], [1000, 744, 488, 232, 0]);
+}
+
+#[test]
 fn outcomes_expire_after_ten_minutes_and_time_never_goes_backwards() {
     let mut region = TestRegion::new();
     region.create(1).expect("created");
