@@ -305,3 +305,15 @@ def test_the_cache_of_the_encryption_sdk_saves_what_is_predicted(fit, regions, b
 
     scenarios = fit(work(False), "--cache-data-keys=10m")["Scenarios"]
     assert [one["Calls"] for one in scenarios] == [100, len(work(True))]
+
+
+def test_a_replica_costs_two_calls_of_create_key_of_which_aws_logs_one(fit):
+    def replicas(count):
+        parameters = {"replicaRegion": "eu-west-1"}
+        for _ in range(count):
+            yield event(0, name="ReplicateKey", requestParameters=parameters)
+            yield event(0, name="CreateKey", awsRegion="eu-west-1")
+
+    assert fit(list(replicas(2)), "--quotas=aws")["Throttled"] == 0
+    for options in [], ["--log-region=eu-west-1"]:
+        assert fit(list(replicas(3)), "--quotas=aws", *options, status=1)["Throttled"] == 1

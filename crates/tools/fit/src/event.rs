@@ -85,6 +85,7 @@ pub(crate) struct Parameters<'a> {
     destination_encryption_algorithm: Member<'a>,
     signing_algorithm: Member<'a>,
     key_pair_spec: Member<'a>,
+    replica_region: Member<'a>,
     encryption_context: Option<BTreeMap<Text<'a>, Member<'a>>>,
 }
 
@@ -173,6 +174,12 @@ impl<'a> Event<'a> {
             O::Encapsulate | O::Decapsulate => Ok(Pool::MlKemCrypto),
             _ => Ok(Pool::SymmetricCrypto),
         }
+    }
+
+    /// Returns the Region in which AWS has tried a CreateKey for this ReplicateKey, without logging it.
+    pub fn region_of_dry_run(&self) -> Option<&str> {
+        let region = text(&self.request_parameters.as_ref()?.replica_region);
+        region.filter(|_| !self.is_of_keyward() && text(&self.error_code).is_none())
     }
 
     pub fn context(&self) -> Option<&BTreeMap<Text<'a>, Member<'a>>> {

@@ -125,10 +125,16 @@ impl Log {
             Some(source) if source != KMS && name != Some(SUMMARY_EVENT) => {
                 "events of other services"
             }
-            Some(_) => match self.add_of_kms(event, name.ok_or("the event has no name")?)? {
-                Some(reason) => reason,
-                None => return Ok(()),
-            },
+            Some(_) => {
+                let name = name.ok_or("the event has no name")?;
+                if let Some(region) = event.region_of_dry_run() {
+                    self.add_of_kms(event, Operation::CreateKey.name(), Some(region))?;
+                }
+                match self.add_of_kms(event, name, text(&event.aws_region))? {
+                    Some(reason) => reason,
+                    None => return Ok(()),
+                }
+            }
         };
         self.skip(reason, 1);
         Ok(())
@@ -139,10 +145,11 @@ impl Log {
         &mut self,
         event: &Event<'_>,
         name: &str,
+        region: Option<&str>,
     ) -> Result<Option<&'static str>, &'static str> {
         let (second, millisecond) =
             event.time().ok_or("the event has no time such as 2026-11-02T12:00:00Z")?;
-        let region = text(&event.aws_region).ok_or("the event has no Region")?;
+        let region = region.ok_or("the event has no Region")?;
         let Selection { since, until, region: only } = &self.selection;
         if !(since.unwrap_or(0)..until.unwrap_or(i64::MAX)).contains(&second.into())
             || only.as_ref().is_some_and(|it| it != region)
@@ -166,7 +173,7 @@ impl Log {
         let source = self.source(event, identity, region, operation)?;
         // Both events of a call across accounts have its request id.
         let [id @ .., _, _] = match text(&event.request_id).or(text(&event.event_id)) {
-            Some(id) => hash((id, name, region)),
+            Some(id) => hash((id, text(&event.event_name), region)),
             None => hash(self.calls.len()),
         }
         .to_le_bytes();
