@@ -227,3 +227,7 @@ def test_commands_and_the_bench_assume_the_role_of_a_profile(regions, tmp_path):
         assert "assumed-role/of-a-profile/keyward" in regions.keyward(
             "audit", "query", "--event", event, "--output=json"
         )
+    (tmp_path / "config").write_text((tmp_path / "config").read_text().replace("of-a-profile", "absent"))
+    command = [regions.binary, "key", "random", "--aws-credentials"]
+    refused = subprocess.run(command, env=env, capture_output=True, text=True, check=False)
+    assert refused.returncode == 1 and "trust policy" in refused.stderr and "endpoints" not in refused.stderr

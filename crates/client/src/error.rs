@@ -70,6 +70,7 @@ pub(crate) struct Details {
     pub cause: Break,
     pub is_of_aws_port: bool,
     pub lacks_session: bool,
+    pub lacks_access_key: bool,
 }
 
 /// How far a request has come without a response.
@@ -102,6 +103,7 @@ impl DetailedError {
             cause,
             is_of_aws_port: false,
             lacks_session: false,
+            lacks_access_key: false,
         }))
     }
 
@@ -156,6 +158,12 @@ impl DetailedError {
     #[must_use]
     pub fn lacks_session(&self) -> bool {
         self.0.lacks_session
+    }
+
+    /// Returns whether the call was not made, because the client's source of access keys had none.
+    #[must_use]
+    pub fn lacks_access_key(&self) -> bool {
+        self.0.lacks_access_key
     }
 
     /// Sets `outcome_unknown` and `retryable` of an error without a server's typed detail. They depend

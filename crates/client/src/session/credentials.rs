@@ -116,6 +116,7 @@ impl Session {
                 let given = source.access_key().await.and_then(checked).map_err(|why| {
                     let mut error = DetailedError::from(Status::not_found(why));
                     error.0.error.outcome_unknown = false;
+                    error.0.lacks_access_key = true;
                     error
                 })?;
                 *self.credentials.keys.lock().await = given.keys.into_inner();

@@ -88,7 +88,13 @@ impl Deployment {
                 keyward_credentials::Endpoint::on_any_network(url.get_ref(), ca, "aws_ca").ok()
             });
             let service = Service { endpoint, sts: None, region: name.clone() };
-            let credentials = Credentials::of(Provider::new(Origin::File(path), service)).await?;
+            let credentials =
+                Credentials::of(Provider::new(Origin::File(path), service), |error| {
+                    keyward_terminal::output::errln!(
+                        "warning: cannot renew the credentials: {error}"
+                    )
+                })
+                .await?;
             let authorities = match &region.aws_ca {
                 Some(file) => pem::authorities(&dir.join(file.get_ref()))?,
                 None => self.region(region.name.get_ref())?.authorities()?,

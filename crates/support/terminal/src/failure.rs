@@ -204,6 +204,10 @@ fn session_hint(error: &DetailedError) -> Option<&'static str> {
              machine's clock is right"
         }
         None if error.outcome_unknown => return None,
+        None if error.lacks_access_key() => {
+            "check the AWS profile or the variables of --aws-credentials. A role needs a trust \
+             policy that allows its source, and `keyward explain` shows why it does not"
+        }
         None if is_of_aws_port && error.concerns_certificate() => {
             "check that the CA file (--ca, KEYWARD_CA or AWS_CA_BUNDLE) has the authority of the \
              AWS port's certificate"

@@ -51,7 +51,10 @@ pub async fn config(command: &BenchCommand, connect: &ConnectArgs) -> Result<Aws
     Ok(AwsConfig {
         endpoints,
         region,
-        credentials: Credentials::of(Provider::new(Origin::Ambient, service)).await?,
+        credentials: Credentials::of(Provider::new(Origin::Ambient, service), |error| {
+            keyward_terminal::output::errln!("warning: cannot renew the credentials: {error}")
+        })
+        .await?,
         authorities: Authorities::new(if has_tls { authorities(connect)? } else { Vec::new() }),
         http: command.protocol().http(),
         connections: NonZeroUsize::MIN,

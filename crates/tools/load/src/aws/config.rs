@@ -81,20 +81,28 @@ impl Credentials {
     }
 
     /// Returns the credentials of a provider. A task renews them, so that no measured call waits.
+    /// It tells `warn` when renewals begin to fail.
     ///
     /// # Errors
     /// Fails if the provider has none now.
-    pub async fn of(provider: Provider) -> Result<Self, CredentialsError> {
+    pub async fn of(
+        provider: Provider,
+        warn: fn(&CredentialsError),
+    ) -> Result<Self, CredentialsError> {
         let shared = Arc::new(RwLock::new(provider.keys().await?));
         let users = Arc::downgrade(&shared);
         RealEnv.spawn(async move {
+            let mut is_failing = false;
             loop {
                 RealEnv.sleep(Duration::from_millis(500)).await;
                 let Some(shared) = users.upgrade() else { return };
-                // If this fails, so do the calls, and they are reported.
-                if let Ok(keys) = provider.keys().await {
-                    *shared.write() = keys;
+                let renewed = provider.keys().await;
+                match &renewed {
+                    Ok(keys) => *shared.write() = Arc::clone(keys),
+                    Err(error) if !is_failing => warn(error),
+                    Err(_) => {}
                 }
+                is_failing = renewed.is_err();
             }
         });
         Ok(Self(shared))
