@@ -8,7 +8,7 @@ from xml.etree import ElementTree
 
 import pytest
 from programs import program
-from support import ACCOUNT, JAVASCRIPT, ROOT, reserve_ports
+from support import ACCOUNT, JAVASCRIPT, ROOT, reserve_ports, wait_until
 
 EXAMPLES = ROOT / "examples/chaos"
 
@@ -92,6 +92,18 @@ service.serve(operation)
 def test_nothing_passes_for_a_command_that_makes_no_call(drill):
     status, results = drill("--", "true")
     assert (status, results["passed"], results["weakness"]) == (1, [], ["no-fault"])
+
+
+def test_a_drill_that_is_killed_in_its_set_up_frees_its_ports(binary, tmp_path):
+    def nodes():
+        return subprocess.run(["pgrep", "-f", f"{tmp_path}/keyward-drill-"], capture_output=True, check=False).stdout
+
+    with reserve_ports() as ports:
+        command = [binary, "drill", "app", f"--port-base={ports.getsockname()[1]}", f"--report={tmp_path}/report"]
+        with subprocess.Popen([*command, "--", "true"], env={"TMPDIR": tmp_path}) as drill:
+            wait_until(lambda: len(nodes().split()) > 3)
+            drill.kill()
+        wait_until(lambda: not nodes())
 
 
 def python_service(text):

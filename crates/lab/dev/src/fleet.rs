@@ -25,6 +25,7 @@ pub(super) fn supervised_command(program: &Path, log: &Path) -> Result<Command, 
         command.env_remove(name);
     }
     command
+        .env_remove(keyward_node::PARENT_VARIABLE)
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(file.map_err(io_failure("write", log))?)

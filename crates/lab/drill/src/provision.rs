@@ -83,6 +83,8 @@ impl DevProcess {
         }
         let mut process = command
             .env(MARK_VARIABLE, OWN_MARK)
+            // A drill that is killed, as at the timeout of a CI job, must leave its ports free.
+            .env(keyward_node::PARENT_VARIABLE, std::process::id().to_string())
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true)
