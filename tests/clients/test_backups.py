@@ -423,3 +423,12 @@ def test_the_two_person_rule_guards_the_creation_of_the_identity_and_not_its_wor
         assert pending.returncode == 3 and "approval id" in pending.stdout + pending.stderr
         assert job.call("certificate", "renew", "--force").returncode == 0
         assert job("run")["Problems"] == []
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_what_root_stores_belongs_to_the_owner_of_the_store(stored, tmp_path):
+    (store := tmp_path / "of-the-job").mkdir()
+    os.chown(store, 1234, 5678)
+    stored("run", "--to", store)
+    files = list(store.rglob("*"))
+    assert len(files) > 5 and {(it.stat().st_uid, it.stat().st_gid) for it in files} == {(1234, 5678)}

@@ -2,14 +2,14 @@
 
 use std::fs::{self, File};
 use std::io::{self, ErrorKind, Read, Write};
-use std::os::unix::fs::MetadataExt;
+use std::os::unix::fs::{MetadataExt, fchown};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_terminal::Failure;
-use rustix::fs::{FlockOperation, flock};
+use rustix::fs::{FlockOperation, Mode, OFlags, flock};
 use tempfile::NamedTempFile;
 
 use crate::{Object, Visit, file_failure};
@@ -26,11 +26,11 @@ pub(crate) struct Directory {
     root: PathBuf,
 }
 
-/// Creates a directory that survives a power cut, but not its parents.
-fn create_directory(path: &Path) -> io::Result<()> {
+/// Creates a directory that survives a power cut, but not its parents. Returns whether it is new.
+fn create_directory(path: &Path) -> io::Result<bool> {
     match fs::create_dir(path) {
-        Err(_) if path.is_dir() => Ok(()),
-        created => created.and_then(|()| sync_parent(path)),
+        Err(_) if path.is_dir() => Ok(false),
+        created => created.and_then(|()| sync_parent(path)).map(|()| true),
     }
 }
 
@@ -51,12 +51,31 @@ impl Directory {
         self.root.join(name)
     }
 
+    /// Gives what root has just created to the owner of the store, whose job could not use it otherwise.
+    fn hand_over(&self, new: &File) -> io::Result<()> {
+        if !rustix::process::geteuid().is_root() {
+            return Ok(());
+        }
+        let store = fs::metadata(&self.root)?;
+        if new.metadata()?.uid() != store.uid() {
+            // A network file system may not allow this, and then decides about owners by itself.
+            drop(fchown(new, Some(store.uid()), Some(store.gid())));
+        }
+        Ok(())
+    }
+
     /// Locks the directory, and removes the drafts that killed writers have left.
     pub(crate) async fn lock(&self, patience: Duration) -> Result<File, Failure> {
         // A missing parent is often a volume that is not mounted.
         let open = || {
             create_directory(&self.root)?;
-            File::options().write(true).create(true).truncate(false).open(self.path(LOCK))
+            match File::create_new(self.path(LOCK)) {
+                Ok(new) => self.hand_over(&new).map(|()| new),
+                Err(error) if error.kind() == ErrorKind::AlreadyExists => {
+                    File::options().write(true).open(self.path(LOCK))
+                }
+                Err(error) => Err(error),
+            }
         };
         let lock = open().map_err(|error| {
             file_failure("write to", &self.root)(error)
@@ -154,8 +173,13 @@ impl Directory {
         let path = self.path(name);
         let store = || {
             for (end, _) in name.match_indices('/') {
-                create_directory(&self.path(&name[..end]))?;
+                let folder = self.path(&name[..end]);
+                if create_directory(&folder)? {
+                    let flags = OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
+                    self.hand_over(&rustix::fs::open(&folder, flags, Mode::empty())?.into())?;
+                }
             }
+            self.hand_over(draft.as_file())?;
             draft.as_file().sync_all()?;
             draft.persist(&path)?;
             sync_parent(&path)
