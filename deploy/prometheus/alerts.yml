@@ -136,7 +136,7 @@ groups:
   rules:
   - alert: KeywardDiskFull
     expr: keyward_disk_free_bytes / keyward_disk_size_bytes < 2 / 100 or keyward_disk_free_bytes / keyward_disk_size_bytes
-      < 10 / 100 and keyward_disk_free_bytes < 512 * 1024 ^ 2
+      < 25 / 100 and keyward_disk_free_bytes < 512 * 1024 ^ 2
     for: 1m
     labels:
       severity: critical
@@ -305,8 +305,8 @@ groups:
       severity: critical
     annotations:
       summary: The last backup of {{ $labels.kms_region }} is {{ $value | humanizeDuration }} old
-      description: Newer keys would be lost with the machines. Read the errors of the job, and run `keyward backup
-        run` by hand.
+      description: Newer keys would be lost with the machines. Read the errors of the job, and run it now, as with
+        `systemctl start keyward-backup`.
       manual: operate/backups.md#set-up-the-job
   - alert: KeywardAuditCopyOld
     expr: time() - max by (kms_region) (keyward_backup_audit_timestamp_seconds) > 26 * 3600 and max by (kms_region)

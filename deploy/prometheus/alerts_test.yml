@@ -394,9 +394,9 @@ tests:
         values: 3e9x60
       - series: keyward_disk_size_bytes{kms_region="good", instance="n1", directory="audit"}
         values: 100e9x60
-      # The ballast that the node has freed is over 2 % of a small disk.
+      # A node stops serving with up to a quarter of a small disk free.
       - series: keyward_disk_free_bytes{kms_region="bad", instance="n2", directory="audit"}
-        values: 128e6x60
+        values: 400e6x60
       - series: keyward_disk_size_bytes{kms_region="bad", instance="n2", directory="audit"}
         values: 2e9x60
     promql_expr_test:

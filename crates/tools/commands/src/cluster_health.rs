@@ -164,13 +164,13 @@ fn conditions_of_node(node: &v1::NodeStatus) -> Vec<(Condition, String)> {
 /// Returns whether a disk is full, or low.
 pub(crate) fn space_of(disk: &v1::NodeDisk) -> Option<Condition> {
     let is_below = |percent: u32| disk.free_bytes < disk.size_bytes / 100 * u64::from(percent);
-    let is_full =
-        is_below(list::DISK_FULL_PERCENT) || disk.free_bytes >> 20 < list::DISK_FULL_MIB.into();
-    is_below(list::DISK_LOW_PERCENT).then_some(if is_full {
-        list::DISK_FULL
-    } else {
-        list::DISK_LOW
-    })
+    // That is the default reserve of a node, in which it serves no calls.
+    let is_in_reserve =
+        is_below(list::DISK_RESERVE_PERCENT) && disk.free_bytes >> 20 < list::DISK_FULL_MIB.into();
+    match is_in_reserve || is_below(list::DISK_FULL_PERCENT) {
+        true => Some(list::DISK_FULL),
+        false => is_below(list::DISK_LOW_PERCENT).then_some(list::DISK_LOW),
+    }
 }
 
 pub(crate) fn describe_disk(node: u64, disk: &v1::NodeDisk) -> String {
@@ -284,9 +284,13 @@ mod tests {
     #[test]
     fn a_full_disk_degrades_a_region_and_a_low_one_does_not() {
         let (low, full) = (Some(list::DISK_LOW), Some(list::DISK_FULL));
-        for (free, size, space) in
-            [(7_000, 100_000, low), (1_900, 100_000, full), (400, 5_000, full), (400, 1_000, None)]
-        {
+        for (free, size, space) in [
+            (7_000, 100_000, low),
+            (1_900, 100_000, full),
+            (400, 5_000, full),
+            (62, 512, full),
+            (400, 1_000, None),
+        ] {
             let disk = v1::NodeDisk {
                 directory: "data".into(),
                 free_bytes: free << 20,
