@@ -30,16 +30,17 @@ CAUSES = {
     "all-lost": "KeywardRegionNotServing",
     "backup-copied": "KeywardRegionNotServing",
     "clocks-wrong": "KeywardRegionTimeWrong",
-    "disk-full": "KeywardAuditFailing",
+    # A node stops if its log meets the full disk before its trail does. An imitated disk never looks full.
+    "disk-full": "KeywardAuditFailing|KeywardNodeDown",
     "hsm-gone": "KeywardAllRootsFailing",
     "machines-lost": "KeywardRegionNotServing",
     "majority-lost": "KeywardNoMajority",
     "node-isolated": "KeywardMemberLost",
     "region-lost": "KeywardRegionNotServing",
     "region-restored": "KeywardRegionNotServing",
-    "vault-of-files": "KeywardRegionNotServing",
     **dict.fromkeys(["failover", "key-deleted", "key-deletion-cancelled", "key-disabled", "key-store", "leader-kill"]),
     **dict.fromkeys(["link-slow", "principal-disabled", "region-isolated", "retry-storm", "rolling-restart"]),
+    **dict.fromkeys(["rolling-upgrade", "vault-of-files"]),
 }
 FAULTS = {"no response", "DependencyTimeoutException", "KeyUnavailableException", "KMSInternalException"}
 # The disk of the machine that runs the tests may be full.
@@ -61,6 +62,8 @@ def record(binary, name, directory):
     with reserve_ports() as ports:
         command = [binary, "drill", "run", name, "--report", directory / "report"]
         command += ["--port-base", str(ports.getsockname()[1] + 1)]
+        if name == "rolling-upgrade":
+            command += ["--old-binary", f"{run(ROOT / 'tests/upgrade/build-release.sh', '76fa964').strip()}/keyward"]
         with subprocess.Popen(command, env={"TMPDIR": directory}, stdout=subprocess.PIPE, text=True) as drill:
             while drill.poll() is None:
                 # The drill removes its directory at the end.
@@ -146,7 +149,7 @@ def longest_failure_us(history):
 
 def test_each_drill_is_listed(binary):
     shipped = {it.stem for it in (ROOT / "deploy/drills").glob("*.toml")}
-    assert shipped - set(CAUSES) == {"rolling-upgrade"}, "that one needs an earlier binary"
+    assert shipped == set(CAUSES)
     assert all(name in run(binary, "drill", "list") for name in CAUSES)
 
 
@@ -155,7 +158,7 @@ def test_a_lasting_fault_pages_with_its_cause_and_routine_pages_nobody(binary, t
     moments = record(binary, name, tmp_path)
     if cause:
         series = (it for at, pair in enumerate(itertools.pairwise(moments)) for it in held(*pair, f"-{at}"))
-        check(tmp_path, series, f"group({PAGES % f', alertname={cause!r}'})", PATIENCE, [{"value": 1}])
+        check(tmp_path, series, f"group({PAGES % f', alertname=~{cause!r}'})", PATIENCE, [{"value": 1}])
     else:
         assert longest_failure_us(tmp_path / "report/history.csv") < 4_000_000
         check(tmp_path, replayed(moments, 900), f"max_over_time({PAGES % ''}[1h])", 900, [])

@@ -7,8 +7,11 @@ import signal
 import grpc
 import pytest
 import stubs
+from hsm_support import Token
 from monitoring import dev_nodes
+from s3_support import succeeds
 from support import REGION, Regions, run, wait_until
+from test_key_store_hsm import MESSAGE, Hsm, decrypt, encrypt, sign
 from xks_proxy import XksProxy, dev_options
 
 
@@ -50,3 +53,18 @@ def test_a_node_without_a_way_to_the_proxy_serves_its_keys_until_no_node_has_one
         with pytest.raises(grpc.RpcError) as failed:
             cut.Encrypt(encrypt)
         assert "KMSInvalidStateException" in str(stubs.error_detail(failed.value))
+
+
+def test_a_node_without_the_module_encrypts_and_signs_with_the_token_of_another(binary, tmp_path, monkeypatch):
+    token = Token(tmp_path)
+    monkeypatch.setenv("SOFTHSM2_CONF", token.variables["SOFTHSM2_CONF"])
+    with Regions(binary, "--nodes=3", "--allow-hsm-modules", str(token.module), names=[REGION]) as regions:
+        hsm, node = Hsm(regions, token, {}), dev_nodes(regions, REGION)[1]
+        pair, cut = hsm.create("ECC_NIST_P256"), hsm.nodes[1]
+        config = node.directory / "keyward.toml"
+        config.write_text(re.sub(r"(?s)allowed_modules = \[.*?\]", "allowed_modules = []", config.read_text()))
+        hsm.restart("kill", 2)
+        wait_until(lambda: node.value("keyward_key_stores_failing") == 1 and succeeds(encrypt, cut, hsm.key))
+        assert decrypt(hsm.kms, encrypt(cut, hsm.key)) == decrypt(cut, encrypt(hsm.kms, hsm.key)) == MESSAGE
+        signed = {"Message": MESSAGE, "Signature": sign(cut, pair), "SigningAlgorithm": "ECDSA_SHA_256"}
+        assert hsm.kms.verify(KeyId=pair, **signed)["SignatureValid"]
