@@ -363,6 +363,19 @@ def test_a_rehearsal_runs_on_a_node_under_its_unit(site, decrypts):
     assert site.status() == 0 and decrypts()
 
 
+def test_a_lost_operator_key_is_replaced_twice(site, decrypts):
+    for _ in range(2):
+        site.operator("rm $KEYWARD_OPERATOR_KEY")
+        site.repair("No operator has a valid certificate")
+        assert site.private_keys_on_first_node() == ""
+    assert decrypts()
+
+
+def test_a_backup_by_root_leaves_the_store_to_the_job(site, decrypts):
+    site.operator("keyward backup run --to /var/backups/keyward/eu-west-1; systemctl start keyward-backup")
+    assert site.operator("find /var/backups/keyward/eu-west-1 ! -user keyward-backup") == ""
+
+
 def test_a_lost_node_is_replaced(site, decrypts):
     site.replace(NODES[1])
     wait_until(lambda: site.status() == DEGRADED)
@@ -414,6 +427,7 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
     for name in NODES:
         site.machines[name].run("test ! -e /var/lib/keyward/state")
 
+    site.operator("systemctl start keyward-backup-follow")
     site.repair("All nodes are lost")
     assert decrypts()
 
