@@ -199,7 +199,7 @@ def test_of_two_histories_that_never_met_the_one_with_more_changes_is_the_base(b
     assert any("never learned of each other" in it for it in restored["Warnings"])
 
 
-def test_going_back_takes_the_closest_state_of_all_stores_and_names_a_lost_backup_rule(binary, tmp_path):
+def test_going_back_takes_the_closest_state_of_all_stores(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         site("backup rule lift --reason test")
         site.job("run")
@@ -208,10 +208,20 @@ def test_going_back_takes_the_closest_state_of_all_stores_and_names_a_lost_backu
         at = int(time.time()) + 1
         wait_until(lambda: time.time() > at + 1)
         site(f"principal create {IAM}:user/after --kind user --out {tmp_path}/after")
-        with site.job.following():
-            wait_until(lambda: site.run("backup rule enable").returncode == 0)
-            encrypt_with_new_key(site)
+        site.job("run")
     sources = ["--from", site.job.store, "--from", tmp_path / "other"]
     restored = plan(site, "backup", "restore", *sources, "--at", time.strftime("%FT%TZ", time.gmtime(at)))
     assert restored["PrincipalsLost"] == [f"{IAM}:user/after"]
-    assert any("backup rule enable" in it for it in restored["Warnings"])
+
+
+def test_a_restore_says_that_a_merged_history_had_the_backup_rule(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        site("backup rule lift --reason test")
+        site(f"snapshot save {tmp_path}/early")
+        with site.job.following():
+            wait_until(lambda: site.run("backup rule enable", status=None).returncode == 0)
+            encrypt_with_new_key(site)
+        site.restore(tmp_path / "early")
+        site.job("run")
+    restored = plan(site, "backup", "restore")
+    assert not restored["BackupRule"] and any("backup rule enable" in it for it in restored["Warnings"])

@@ -153,6 +153,8 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let authority = |state: &State| state.region.as_ref().map(|it| it.ca_certificate.clone());
     let has_replaced_authority = authority(newest) != authority(result);
     let is_old = plan.changes.began > plan.backup.state.date().plus_days(TOMBSTONE_KEPT_DAYS - 1);
+    let mut states = plan.changes.later.iter().chain([&plan.backup.state]);
+    let sibling_had_rule = states.any(|it| it.journal().is_required && !newest.succeeds(it));
     let all = [
         (true, unknown.as_str()),
         (!ended.conflicting_entities.is_empty(), conflicts.as_str()),
@@ -166,9 +168,9 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
             "The key material that was merged only decrypts, until the job has stored it.",
         ),
         (
-            plan.had_backup_rule && !result.journal().is_required,
-            "The backup rule was turned on after the backup, and is off again. Once the job runs, run \
-             `keyward backup rule enable`.",
+            sibling_had_rule && !result.journal().is_required,
+            "A merged history had the backup rule on, but the restored Region has it off. Once the job \
+             runs, run `keyward backup rule enable`.",
         ),
         (
             args.later.newest.is_some(),
