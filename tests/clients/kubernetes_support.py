@@ -322,7 +322,8 @@ class Kubelet:
     def complete(self, pod):
         """Runs the containers of a Job's pod one after the other, and returns their output."""
         self._connect(pod)
-        return self._run_to_end(pod, pod["spec"]["initContainers"] + pod["spec"]["containers"], self.sync_volumes(pod))
+        containers = pod["spec"].get("initContainers", []) + pod["spec"]["containers"]
+        return self._run_to_end(pod, containers, self.sync_volumes(pod))
 
     def _run_to_end(self, pod, specs, volumes):
         output = ""
