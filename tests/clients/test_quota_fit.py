@@ -35,8 +35,8 @@ def test_every_form_has_the_same_calls_and_they_count_once(fit, tmp_path):
     lookup = json.dumps(
         {"Events": [{"CloudTrailEvent": json.dumps(one)} for one in events], "NextToken": None}, indent=4
     )
-    table = "User name,Event time,Event source,Event name,AWS region,Request ID\r\n" + "".join(
-        "pod,{eventTime},{eventSource},{eventName},{awsRegion},{requestID}\r\n".format(**one) for one in events
+    table = "User name,Event time,Event source,Event name,AWS region,Request ID,Error code\r\n" + "".join(
+        "pod,{eventTime},{eventSource},{eventName},{awsRegion},{requestID},\r\n".format(**one) for one in events
     )
     owner = {"userIdentity": {"type": "AWSAccount", "accountId": ACCOUNT}, "recipientAccountId": "444455556666"}
     forms = {
@@ -193,11 +193,12 @@ def exports(events):
     texts = [json.dumps(one) for one in events]
     athena = [
         {name.lower(): json.dumps(value) if name == "requestParameters" else hive(value) for name, value in one.items()}
+        | {"errorcode": ""}
         for one in events
     ]
     lake = [
         {name: hive(value) for name, value in one.items()}
-        | {"eventTime": one["eventTime"].replace("T", " ")[:-1] + ".000"}
+        | {"eventTime": one["eventTime"].replace("T", " ")[:-1] + ".000", "errorCode": ""}
         for one in events
     ]
     rows = [
@@ -317,3 +318,18 @@ def test_a_replica_costs_two_calls_of_create_key_of_which_aws_logs_one(fit):
     assert fit(list(replicas(2)), "--quotas=aws")["Throttled"] == 0
     for options in [], ["--log-region=eu-west-1"]:
         assert fit(list(replicas(3)), "--quotas=aws", *options, status=1)["Throttled"] == 1
+
+
+def test_no_other_file_and_no_restated_quota_hides_logged_throttling(fit, tmp_path):
+    events = [event(0), event(1, errorCode="ThrottlingException")]
+    names = ["eventSource", "eventName", "eventTime", "awsRegion", "requestID"]
+    (logs := tmp_path / "logs").mkdir()
+    (logs / "a.csv").write_text(as_csv([{name: one[name] for name in names} for one in events]))
+    assert "export errorCode too" in fit(logs, status=1)["Summary"]
+    write(logs / "b.json", events)
+    assert "1 calls were throttled" in fit(logs, status=1)["Summary"]
+    own = f"[[quota]]\nscope = 'account'\nholder = '{ACCOUNT}'\ncovers = 'symmetric-crypto'\nper_second = "
+    assert fit(logs, "--quotas=aws", quotas=f"{own}100000", status=1)["Verdict"] == "Unknown"
+    assert fit(logs, "--quotas=aws", quotas=f"{own}200000")["Verdict"] == "Fits"
+    (logs / "c.json").symlink_to("nowhere")
+    assert "c.json" in str(fit(logs, "--quotas=aws", quotas=f"{own}200000", status=1))

@@ -19,7 +19,8 @@ const ENVELOPES: [&str; 6] =
 const MEMBERS: &str = "eventSource eventName eventTime eventType awsRegion requestID eventID errorCode \
     recipientAccountId userIdentity requestParameters resources additionalEventData arn accountId invokedBy \
     userName principalId sessionContext sessionIssuer encryptionAlgorithm sourceEncryptionAlgorithm \
-    destinationEncryptionAlgorithm signingAlgorithm keyPairSpec encryptionContext customKeyStoreId";
+    destinationEncryptionAlgorithm signingAlgorithm keyPairSpec encryptionContext customKeyStoreId \
+    replicaRegion";
 const STRUCTURES: [&str; 7] = [
     "userIdentity",
     "requestParameters",
@@ -195,6 +196,8 @@ pub(crate) fn add(log: &mut Log, value: Value, depth: usize) -> Result<(), &'sta
                 log.athena_columns = names.collect();
                 return Ok(());
             }
+            let is_error = |name: &String| member(name) == Some("errorCode");
+            log.hides_errors = !log.athena_columns.iter().any(is_error);
             log.athena_columns.iter().cloned().zip(cells).collect()
         }
         Value::Object(members) => members.into_iter().collect(),

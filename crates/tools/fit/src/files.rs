@@ -55,6 +55,8 @@ impl LogFiles {
                 });
                 match !is_hidden && (path.is_dir() || is_log && path.is_file()) {
                     true => left.push(path),
+                    // A link that leads nowhere is named as unreadable.
+                    false if !is_hidden && is_log && !path.exists() => found.logs.push((path, 0)),
                     false => found.others += 1,
                 }
             }
@@ -86,6 +88,7 @@ impl LogFiles {
         let (mut log, mut done) = (Log::new(selection), 0);
         log.skip("hidden files, and files with other extensions", self.others);
         for (path, bytes) in &self.logs {
+            log.hides_errors = false;
             let result = match path.is_dir() {
                 true => read_trail(&mut log, path),
                 false => File::open(path).and_then(|mut file| {

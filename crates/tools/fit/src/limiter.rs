@@ -76,6 +76,7 @@ pub(crate) struct Refusals {
 pub(crate) struct Bucket<'a> {
     pub region: &'a str,
     pub holder: String,
+    pub is_of_account: bool,
     pub covers: Covers,
     pub limit: Limit,
     /// The length of the window.
@@ -173,6 +174,7 @@ impl<'a> Limiter<'a> {
                                     buckets.push(Bucket {
                                         region,
                                         holder: format!("{kind} {name}"),
+                                        is_of_account: kind == "account",
                                         covers,
                                         limit,
                                         seconds,

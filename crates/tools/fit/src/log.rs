@@ -50,6 +50,8 @@ pub struct Source {
     /// Whether no other call of the principal shows the kind of its key.
     pub(crate) is_pool_open: bool,
     pub(crate) was_throttled: bool,
+    /// Whether its table has no column that could show that.
+    pub(crate) hides_errors: bool,
     pub(crate) is_of_keyward: bool,
     has_arn: bool,
 }
@@ -84,6 +86,8 @@ pub struct Log {
     pub(crate) lacks_calls: bool,
     /// Whether a table was read that does not say who has called.
     pub(crate) lacks_arns: bool,
+    /// Whether the table that is being read has no column for errors.
+    pub(crate) hides_errors: bool,
     /// The names in the first row of Athena's result.
     pub(crate) athena_columns: Vec<String>,
     pub(crate) has_whole_seconds: bool,
@@ -222,8 +226,8 @@ impl Log {
         };
         let was_throttled = text(&event.error_code) == Some("ThrottlingException");
         let names = [region, account, principal, key_store.unwrap_or_default()];
-        let key =
-            hash((names, operation as usize, pool.index(), found.is_ok(), saving, was_throttled));
+        let errors = (was_throttled, self.hides_errors);
+        let key = hash((names, operation as usize, pool.index(), found.is_ok(), saving, errors));
         if let Some(known) = self.source_by_hash.get(&key) {
             return Ok(*known);
         }
@@ -248,6 +252,7 @@ impl Log {
             is_pool_guessed: found.is_err(),
             is_pool_open: found.is_err(),
             was_throttled,
+            hides_errors: self.hides_errors,
             is_of_keyward: event.is_of_keyward(),
             has_arn: text(&identity.arn).is_some(),
         });
@@ -276,7 +281,10 @@ impl Log {
             self.lacks_calls = true;
         }
         let (calls, sources) = (&mut self.calls, &self.sources);
-        let vagueness = |call: &Call| (!sources[call.source as usize].has_arn, call.millisecond);
+        let vagueness = |call: &Call| {
+            let source = &sources[call.source as usize];
+            (!source.was_throttled, source.hides_errors, !source.has_arn, call.millisecond)
+        };
         calls.sort_unstable_by(|a, b| {
             (a.second, a.id).cmp(&(b.second, b.id)).then_with(|| vagueness(a).cmp(&vagueness(b)))
         });

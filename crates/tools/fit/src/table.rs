@@ -24,6 +24,7 @@ pub(crate) fn read(log: &mut Log, input: &mut dyn BufRead) -> io::Result<()> {
         return Err(io::Error::other(why));
     }
     if envelope.is_none() {
+        log.hides_errors = is_missing(&"errorCode");
         exports::check_ungrouped(names.iter().map(|name| &**name)).map_err(io::Error::other)?;
     }
     let (mut row, mut result) = (csv::ByteRecord::new(), Ok(()));

@@ -1,10 +1,10 @@
 //! Whether the traffic fits. Whatever could make a "fits" wrong makes it "unknown".
 
 use keyward_api::Operation;
-use keyward_quota::{Pool, Profile, Window};
+use keyward_quota::{Covers, Limit, Pool, Profile, Quota, Window};
 use serde::Serialize;
 
-use crate::limiter::Limiter;
+use crate::limiter::{Bucket, Limiter};
 use crate::quotas::Counting;
 use crate::{Quotas, Source, Traffic};
 
@@ -33,6 +33,17 @@ fn other_pool(source: &Source) -> Pool {
     }
 }
 
+/// Returns whether a limit is AWS's, or one for an account that is no higher than AWS's was for these calls.
+fn is_within_aws(bucket: &Bucket<'_>, source: &Source) -> bool {
+    let is_within =
+        |of_aws: &Limit| of_aws.window == bucket.limit.window && bucket.limit.limit <= of_aws.limit;
+    let has_it = |quota: Quota| {
+        quota.name.covers == Covers::Pool(source.pool) && quota.limits.iter().any(is_within)
+    };
+    bucket.counting == Counting::Aws
+        || bucket.is_of_account && Profile::of_region(&source.region).0.quotas().any(has_it)
+}
+
 /// Returns each reason why traffic that seems to fit may not.
 fn doubts(
     traffic: &Traffic<'_>,
@@ -42,20 +53,18 @@ fn doubts(
 ) -> Vec<String> {
     let Traffic { log, what_if, .. } = traffic;
     let is_too_many = |throttled| percent(throttled, limiter.calls.iter().sum()) > percent_max;
-    let is_of_aws = |at: &usize| limiter.buckets[*at].counting == Counting::Aws;
     let mut made = vec![0; log.sources.len()];
     log.calls.iter().for_each(|call| made[call.source as usize] += 1);
     let count = |is: &dyn Fn(&Source, &[usize]) -> bool| -> u64 {
         let all = log.sources.iter().zip(&limiter.routes).zip(&made);
         all.filter(|((source, route), _)| is(source, route)).map(|(_, calls)| calls).sum()
     };
-    let logged = count(&|source, route| {
-        let is_same = match source.is_of_keyward {
-            true => quotas.are_in_force && !route.is_empty(),
-            false => route.iter().any(is_of_aws),
-        };
-        source.was_throttled && is_same
-    });
+    let is_as_logged = |source: &Source, route: &[usize]| match source.is_of_keyward {
+        true => quotas.are_in_force && !route.is_empty(),
+        false => route.iter().any(|at| is_within_aws(&limiter.buckets[*at], source)),
+    };
+    let logged = count(&|source, route| source.was_throttled && is_as_logged(source, route));
+    let hidden = count(&|source, route| source.hides_errors && is_as_logged(source, route));
     let unpublished = count(&|source, route| {
         quotas.is_of_aws() && route.is_empty() && source.pool == Pool::MlKemCrypto
     });
@@ -72,6 +81,7 @@ fn doubts(
     [
         (log.lacks_calls || !log.unreadable.is_empty()).then(|| "The logs are incomplete".to_owned()),
         (logged > 0).then(|| format!("{logged} calls were throttled under these quotas when they were logged")),
+        (hidden > 0).then(|| format!("A table cannot show whether {hidden} calls were throttled: export errorCode too")),
         (log.lacks_arns && quotas.names_principal()).then(|| "A quota names a principal, and a table has no ARNs: export userIdentity too".to_owned()),
         (open > 0 && is_too_many(Limiter::run_in_pools(traffic, quotas, other_pool).throttled)).then(|| {
             format!("{open} calls lack their parameters, and do not fit if their keys are of another kind: export requestParameters too")
