@@ -326,6 +326,9 @@ def test_no_other_file_and_no_restated_quota_hides_logged_throttling(fit, tmp_pa
     (logs := tmp_path / "logs").mkdir()
     (logs / "a.csv").write_text(as_csv([{name: one[name] for name in names} for one in events]))
     assert "export errorCode too" in fit(logs, status=1)["Summary"]
+    lake = {"QueryResultRows": [[{name: one[name]} for name in names] for one in events]}
+    (tmp_path / "lake").write_text(json.dumps(lake))
+    assert "export errorCode too" in fit("lake", status=1)["Summary"]
     write(logs / "b.json", events)
     assert "1 calls were throttled" in fit(logs, status=1)["Summary"]
     own = f"[[quota]]\nscope = 'account'\nholder = '{ACCOUNT}'\ncovers = 'symmetric-crypto'\nper_second = "

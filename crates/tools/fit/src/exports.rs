@@ -196,8 +196,6 @@ pub(crate) fn add(log: &mut Log, value: Value, depth: usize) -> Result<(), &'sta
                 log.athena_columns = names.collect();
                 return Ok(());
             }
-            let is_error = |name: &String| member(name) == Some("errorCode");
-            log.hides_errors = !log.athena_columns.iter().any(is_error);
             log.athena_columns.iter().cloned().zip(cells).collect()
         }
         Value::Object(members) => members.into_iter().collect(),
@@ -208,9 +206,15 @@ pub(crate) fn add(log: &mut Log, value: Value, depth: usize) -> Result<(), &'sta
         return add(log, columns.swap_remove(at).1, depth);
     }
     check_ungrouped(columns.iter().map(|(name, _)| name.as_str()))?;
+    // JSON can omit an empty column, but not from a row that has all of them, such as the version.
+    let shows_errors = |name: &str| matches!(&*folded(name), "errorcode" | "eventversion");
+    let hides_errors = !columns.iter().any(|(name, _)| shows_errors(name));
     let (paths, values): (Vec<_>, Vec<_>) =
         columns.into_iter().filter_map(|(name, value)| Some((path(&name)?, value))).unzip();
-    add_columns(log, paths.iter().map(Vec::as_slice).zip(values))
+    log.hides_errors = hides_errors;
+    let added = add_columns(log, paths.iter().map(Vec::as_slice).zip(values));
+    log.hides_errors = false;
+    added
 }
 
 #[cfg(test)]
