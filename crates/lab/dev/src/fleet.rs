@@ -17,6 +17,9 @@ pub(super) fn this_program() -> Result<PathBuf, Failure> {
         .map_err(|e| Failure::new(format!("cannot find the path of this program: {e}")))
 }
 
+/// Has the process id of the supervisor. Nodes of earlier releases object to unknown names that begin with `KEYWARD_`.
+pub(super) const SUPERVISOR_VARIABLE: &str = "SUPERVISOR_OF_KEYWARD";
+
 /// Returns the command for a child of the supervisor. The child appends its errors to `log`.
 pub(super) fn supervised_command(program: &Path, log: &Path) -> Result<Command, Failure> {
     let file = fs::OpenOptions::new().create(true).append(true).open(log);
@@ -26,6 +29,7 @@ pub(super) fn supervised_command(program: &Path, log: &Path) -> Result<Command, 
     }
     command
         .env_remove(keyward_node::PARENT_VARIABLE)
+        .env(SUPERVISOR_VARIABLE, std::process::id().to_string())
         .stdin(Stdio::null())
         .stdout(Stdio::null())
         .stderr(file.map_err(io_failure("write", log))?)

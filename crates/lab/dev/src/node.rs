@@ -105,7 +105,7 @@ fn watcher(path: &Path) -> Result<CallWatcher, Failure> {
 
 /// Runs a node until shutdown, or until the parent process ends.
 pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
-    exit_with_parent();
+    exit_with_parent()?;
     let stop = keyward_node::shutdown_signal();
     let directory = args.config.parent().unwrap_or(Path::new("."));
     let region = DevRegion::read(&directory.join(".."))?;
@@ -129,10 +129,17 @@ pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
 }
 
 /// Ends this process when its parent process ends.
-fn exit_with_parent() {
+fn exit_with_parent() -> Result<(), Failure> {
     let signal = Some(rustix::process::Signal::TERM);
     if let Err(error) = rustix::process::set_parent_process_death_signal(signal) {
         errln!("this node will not end with its supervisor: {error}");
+    }
+    // No signal comes for a parent that has ended already.
+    match std::env::var(crate::fleet::SUPERVISOR_VARIABLE) {
+        Ok(pid) if pid != std::os::unix::process::parent_id().to_string() => {
+            Err(Failure::new("the supervisor of this node has ended"))
+        }
+        _ => Ok(()),
     }
 }
 
