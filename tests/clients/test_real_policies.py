@@ -374,7 +374,8 @@ FORBIDDEN = [
     ("identity", policy(*[ALL_KMS | {"Sid": "A"}] * 2), "must be unique"),
     ("identity", policy(ALL_KMS | {"Sid": "a b"}), "alpha-numeric"),
     ("identity", policy(allow("k*:Decrypt")), "vendor of an action"),
-    ("identity", policy(allow("kms:*", "arn:aws-cn:kms:*:*:key/*")), "partition"),
+    # A development Region takes the partitions that AWS has.
+    ("identity", policy(allow("kms:*", "arn:aws-moon:kms:*:*:key/*")), "partition"),
     ("identity", policy(allow("kms:*", "arn:aws:*:*:*:*")), "fully qualified"),
     ("identity", policy(allow("iam:*", f"arn:aws:iam:{REGION}:{ACCOUNT}:user/a")), "region information"),
     ("managed", json.dumps({"Statement": ALL_KMS}), "version 2012-10-17"),
