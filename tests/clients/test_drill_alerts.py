@@ -30,17 +30,17 @@ CAUSES = {
     "all-lost": "KeywardRegionNotServing",
     "backup-copied": "KeywardRegionNotServing",
     "clocks-wrong": "KeywardRegionTimeWrong",
-    # A node stops if its log meets the full disk before its trail does. An imitated disk never looks full.
-    "disk-full": "KeywardAuditFailing|KeywardNodeDown",
+    "disk-full": "KeywardAuditFailing",
     "hsm-gone": "KeywardAllRootsFailing",
     "machines-lost": "KeywardRegionNotServing",
     "majority-lost": "KeywardNoMajority",
     "node-isolated": "KeywardMemberLost",
     "region-lost": "KeywardRegionNotServing",
     "region-restored": "KeywardRegionNotServing",
+    "vault-of-files": "KeywardRegionNotServing",
     **dict.fromkeys(["failover", "key-deleted", "key-deletion-cancelled", "key-disabled", "key-store", "leader-kill"]),
     **dict.fromkeys(["link-slow", "principal-disabled", "region-isolated", "retry-storm", "rolling-restart"]),
-    **dict.fromkeys(["rolling-upgrade", "vault-of-files"]),
+    "rolling-upgrade": None,
 }
 FAULTS = {"no response", "DependencyTimeoutException", "KeyUnavailableException", "KMSInternalException"}
 # The disk of the machine that runs the tests may be full.
@@ -59,6 +59,8 @@ def paging_series():
 def record(binary, name, directory):
     """Runs a drill. Returns, about once a second, its time and each node's page."""
     moments, nodes = [], {}
+    # That drill pauses its Region for only a second.
+    interval = 0.25 if name == "vault-of-files" else 1
     with reserve_ports() as ports:
         command = [binary, "drill", "run", name, "--report", directory / "report"]
         command += ["--port-base", str(ports.getsockname()[1] + 1)]
@@ -71,9 +73,9 @@ def record(binary, name, directory):
                     for log in directory.glob("keyward-drill-*/regions/*/node-[0-9]*/node.log"):
                         nodes[log.parent.parent.name, log.parent.name] = Node(log.parent)
                 with concurrent.futures.ThreadPoolExecutor(8) as pool:
-                    now, pages = time.time(), pool.map(lambda node: node.page(timeout=1), nodes.values())
+                    now, pages = time.time(), pool.map(lambda node: node.page(timeout=interval), nodes.values())
                     moments.append((now, dict(zip(nodes, pages, strict=True))))
-                time.sleep(1)
+                time.sleep(interval)
             assert drill.returncode == 0, drill.stdout.read()
     serves = [
         at
@@ -158,7 +160,7 @@ def test_a_lasting_fault_pages_with_its_cause_and_routine_pages_nobody(binary, t
     moments = record(binary, name, tmp_path)
     if cause:
         series = (it for at, pair in enumerate(itertools.pairwise(moments)) for it in held(*pair, f"-{at}"))
-        check(tmp_path, series, f"group({PAGES % f', alertname=~{cause!r}'})", PATIENCE, [{"value": 1}])
+        check(tmp_path, series, f"group({PAGES % f', alertname={cause!r}'})", PATIENCE, [{"value": 1}])
     else:
         assert longest_failure_us(tmp_path / "report/history.csv") < 4_000_000
         check(tmp_path, replayed(moments, 900), f"max_over_time({PAGES % ''}[1h])", 900, [])

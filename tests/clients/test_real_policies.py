@@ -392,6 +392,11 @@ def test_what_aws_forbids_is_rejected(dev, writers, lint, kind, document, reason
     assert reason in warning
 
 
+def test_a_partition_that_only_a_development_region_takes_is_still_forbidden(lint):
+    [warning] = lint("forbidden", document=policy(allow("kms:*", "arn:aws-cn:kms:*:*:key/*")))
+    assert "partition" in warning
+
+
 def test_what_aws_takes_is_accepted(dev, writers):
     exempt = with_not_principal(deny("kms:Sign", to=[DEV, root()])) | {"Sid": "Sids: any text, twice"}
     resources = ["arn:*:kms:*:*:key/*", "arn:aws:iam::*:user/${aws:username}"]
