@@ -16,6 +16,7 @@ use super::catalog::{Snapshot, StoreCatalog, Trust};
 use super::chain::{Chain, Choice, Gaps};
 use super::contents::{Contents, fetch_trail};
 use super::layout::TrailName;
+use super::signed_heads::Witnesses;
 use super::{earlier, parts};
 
 /// A store that a restore reads.
@@ -76,7 +77,12 @@ impl StoreSource {
     }
 
     /// Describes a trail. From S3, a restore downloads only its end.
-    fn offer_trail(self: &Rc<Self>, name: TrailName, downloads: &Path) -> StoredTrail {
+    fn offer_trail(
+        self: &Rc<Self>,
+        name: TrailName,
+        base: &Header,
+        downloads: &Path,
+    ) -> StoredTrail {
         let local = self.store.local_path(&name.folder());
         let target = local.is_none().then(|| downloads.join(name.to_string()));
         let (source, directory) = (Rc::clone(self), local.or(target.clone()).unwrap_or_default());
@@ -90,7 +96,10 @@ impl StoreSource {
             })
         };
         let copied = self.last_copied(name);
-        StoredTrail { node: name.node, directory, copied, fetch: Box::new(fetch) }
+        let record =
+            self.contents.manifest.as_ref().and_then(|it| it.trails.get(&name.to_string()));
+        let signed = record.and_then(|it| Witnesses(Some(base)).heads(name.node, it, false).pop());
+        StoredTrail { node: name.node, directory, copied, signed, fetch: Box::new(fetch) }
     }
 
     /// Returns the last record that a trail has according to the manifest, unless retention has removed it.
@@ -253,7 +262,7 @@ pub async fn read(
             found.ends.push(unreadable(&part.name, vec![place], true, "its snapshot is missing"));
         }
         let trails = source.trail_names().into_iter();
-        found.trails.push(trails.map(|name| source.offer_trail(name, &downloads)).collect());
+        found.trails.push(trails.map(|name| source.offer_trail(name, base, &downloads)).collect());
     }
     Ok(found)
 }

@@ -21,6 +21,8 @@ pub struct StoredTrail {
     pub directory: PathBuf,
     /// The last record that the store says it has.
     pub copied: Option<TrailEnd>,
+    /// The head that the Region signed when the job last copied this chain.
+    pub signed: Option<ChainHead>,
     /// Downloads the files from the one with this record on, and at least the last. Returns those that it
     /// cannot read.
     pub fetch: Box<dyn Fn(u64) -> LocalBoxFuture<'static, Vec<UnreadFile>>>,
@@ -98,8 +100,9 @@ impl Known<'_> {
 
     /// Downloads as much of a chain as the restore needs. A node has several if its records did not continue the stored ones.
     async fn download(&self, stored: &StoredTrail, has_earlier: bool, has_later: bool) -> Trail {
-        let (node, is_only_chain) = (stored.node, !has_earlier && !has_later);
         let states = Vec::from_iter(self.sources.states().chain([self.backup]));
+        let node = stored.node;
+        let is_only_chain = !has_earlier && !has_later && !self.is_in_siblings(node);
         let witnesses = if is_only_chain { &states[..] } else { &[] };
         let mut trail = self.trail(stored.directory.clone(), Some(node), witnesses);
         let lacks_node =
@@ -118,6 +121,13 @@ impl Known<'_> {
             Some(files) => files,
             None => (stored.fetch)(0).await,
         };
+        // After a start from old disks, a state has the heads of a chain that the job may not have copied yet.
+        if let Some(head @ ChainHead { sequence, hash: ChainHash(hash) }) = stored.signed
+            && has_record(&stored.directory, TrailEnd { node, sequence, hash }).await
+        {
+            trail.heads.retain(|it| it.sequence > sequence);
+            trail.heads.insert(0, head);
+        }
         if let Some(end) = stored.copied.filter(|it| it.sequence > trail.known && unread.is_empty())
             && !has_record(&stored.directory, end).await
         {
@@ -131,6 +141,14 @@ impl Known<'_> {
         };
         trail.unread = unread.iter().map(|file| (file.why.clone(), may_hide(file))).collect();
         trail
+    }
+
+    /// Returns whether a node is a member of two states of which neither has followed from the other. It
+    /// may then have written two chains with the same sequence numbers.
+    fn is_in_siblings(&self, node: NodeId) -> bool {
+        let states = Vec::from_iter(self.whole().filter(|it| it.roots_of(node).next().is_some()));
+        let lacks = |own: &State, other: &State| other.place().is_some_and(|it| own.lacks(&it));
+        states.iter().any(|one| states.iter().any(|other| lacks(one, other) && lacks(other, one)))
     }
 
     /// Returns the records of a node at which a restore can stop, the last first.
