@@ -202,6 +202,43 @@ def test_an_end_of_a_replaced_authority_is_merged_only_when_named(binary, tmp_pa
     assert plan(site, "backup", "restore", "--merge", "named", "--refuse-losses")["KeysMerged"] == [key]
 
 
+@pytest.mark.parametrize("loses_a_key", [False, True])
+def test_the_copied_trail_counts_although_old_disks_have_begun_another_chain(binary, tmp_path, loses_a_key):
+    with protected(binary, tmp_path) as site:
+        key, image, kms = site.new_key(), site.take_image(), site.kms()
+        if loses_a_key:
+            site.new_key()
+        for _ in range(100):
+            kms.describe_key(KeyId=key)
+        site.job("run")
+        site.return_to(image)
+        site.new_key()
+        # The second snapshot has the heads that the first run has waited for.
+        for _ in range(2):
+            site.job.call("backup", "run", "--to", tmp_path / "second")
+    found = plan(site, "backup", "restore", "--from", site.job.store, "--from", tmp_path / "second", "--refuse-losses")
+    assert (found["AuditChecked"][:8], found["Keys"]) == ("2 trails", 2 + loses_a_key)
+
+
+def test_a_plan_tells_revoked_grants_from_lost_ones_whichever_history_is_the_base(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        key, kms = site.new_key(), site.kms()
+
+        def grant(operation):
+            return kms.create_grant(KeyId=key, GranteePrincipal=f"{IAM}:root", Operations=[operation])["GrantId"]
+
+        revoked = grant("Decrypt")
+        site(f"snapshot save {tmp_path}/early")
+        lost = grant("Encrypt")
+        site(f"snapshot save {tmp_path}/sibling")
+        site.restore(tmp_path / "early")
+        kms.revoke_grant(KeyId=key, GrantId=revoked)
+        site(f"snapshot save {tmp_path}/newest")
+    for base, other in [("newest", "sibling"), ("sibling", "newest")]:
+        found = plan(site, "snapshot", "restore", tmp_path / base, "--merge", tmp_path / other)
+        assert (found["GrantsRevokedLater"], found["GrantsLost"]) == ([f"{key} {revoked}"], [f"{key} {lost}"])
+
+
 def test_going_back_crosses_a_change_of_the_recovery_key(binary, tmp_path):
     with protected(binary, tmp_path) as site, site.job.following():
         key = site.new_key()

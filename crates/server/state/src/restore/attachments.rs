@@ -90,21 +90,30 @@ impl Tx<'_> {
             lacking
                 .all(|it| it.at != newest.at && !it.state.may_have_had(newest.state, grant.created))
         };
+        let mut report = |grant: &Grant| {
+            let has_it = |it: &&KeyVersion<'_>| it.state.grant(key, grant.id).is_some();
+            let is_revoked = heads.iter().filter(|head| !has_it(head)).any(|head| {
+                let mut holders = versions.all.iter().filter(has_it);
+                holders.any(|holder| head.state.may_have_had(holder.state, grant.created))
+            });
+            let list =
+                if is_revoked { &mut ended.grants } else { &mut ended.merged.omitted_grants };
+            list.insert((key, grant.id));
+        };
         for grant in self.state.grants_of(key, None).cloned().collect::<Vec<_>>() {
             if !stands(&grant) {
-                ended.grants.insert((key, grant.id));
+                report(&grant);
                 self.remove_grant(&grant);
             }
         }
         for grant in heads.iter().rev().flat_map(|head| head.state.grants_of(key, None)) {
-            let slot = (key, grant.id);
-            if self.state.grant(key, grant.id).is_some() || ended.grants.contains(&slot) {
+            if self.state.grant(key, grant.id).is_some() {
                 continue;
             }
             if stands(grant) && self.fits_version(grant) {
                 self.put_grant(Arc::clone(grant));
             } else {
-                ended.merged.omitted_grants.insert(slot);
+                report(grant);
             }
         }
     }
@@ -126,7 +135,8 @@ impl Tx<'_> {
         Aliases(mut wanted): Aliases<'_>,
         report: &mut MergedKeys,
     ) {
-        wanted.retain(|_, claim| !claim.is_contested);
+        let contested = wanted.extract_if(.., |_, claim| claim.is_contested);
+        report.contested_aliases.extend(contested.map(|(slot, _)| slot));
         let mut recounted: BTreeSet<KeyId> = BTreeSet::new();
         for (slot, known) in &self.state.keys.aliases().clone() {
             if wanted.get(slot).is_none_or(|it| it.alias.target != known.target) {

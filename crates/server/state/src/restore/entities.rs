@@ -4,6 +4,7 @@
 
 use std::sync::Arc;
 
+use keyward_model::well_known::is_operator_of_restore;
 use keyward_model::{EntityKind, PrincipalArn};
 
 use super::revocations::EndedAccess;
@@ -192,7 +193,9 @@ impl Tx<'_> {
 pub(super) fn list_lost_callers(timeline: &Timeline<'_>, ended: &mut EndedAccess) {
     let backup = timeline.backup;
     for state in timeline.news() {
-        for row in state.principals().filter(|row| !row.is_disabled()) {
+        // Each restore replaces the operator of the one before.
+        let is_replaced = |row: &Principal| is_operator_of_restore(row.arn.as_str());
+        for row in state.principals().filter(|row| !row.is_disabled() && !is_replaced(row)) {
             if backup.principal(&row.arn).is_none_or(|known| known.created < row.created) {
                 ended.lost_principals.insert(row.arn.clone());
             }

@@ -50,10 +50,12 @@ pub struct MergedKeys {
     pub closed_keys: BTreeSet<KeyId>,
     /// Keys whose deletion was scheduled after the backup.
     pub scheduled_keys: BTreeSet<KeyId>,
-    /// Grants that a source has, and that a sibling may have revoked.
+    /// Grants that are not restored, although no history has revoked them.
     pub omitted_grants: BTreeSet<(KeyId, GrantId)>,
     /// Aliases that are not as in the backup or in a sibling, with their accounts.
     pub changed_aliases: BTreeSet<(keyward_model::AccountId, keyward_model::AliasName)>,
+    /// Those of them that are left out, because siblings of the same rank have given them to different keys.
+    pub contested_aliases: BTreeSet<(keyward_model::AccountId, keyward_model::AliasName)>,
 }
 
 fn is_scheduled(key: &Key) -> bool {

@@ -304,7 +304,10 @@ fn recovery_key(check: &mut Check, key: Option<&v1::RecoveryKey>) -> String {
 
 fn backup(check: &mut Check, last: Option<&v1::BackupRecord>, now: i64, hours: u32) -> String {
     let Some(last) = last else {
-        check.add(list::NO_BACKUP, "`keyward backup run` has never stored one");
+        check.add(
+            list::NO_BACKUP,
+            "`keyward backup run` has stored none since the Region was created or restored",
+        );
         return String::new();
     };
     let (taken, oldest) = (last.taken_ms / 1000, now - i64::from(hours) * HOUR);

@@ -146,6 +146,12 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
          depend on it are disabled. Repeat the restrictions of the other history before you enable them.",
         Vec::from_iter(ended.conflicting_entities.iter().map(String::as_str)).join(", ")
     );
+    let contested = ended.merged.contested_aliases.iter();
+    let contested = format!(
+        "Two histories have given these aliases to different keys, so the Region has none of them: {}. Create \
+         each one again for the right key.",
+        Vec::from_iter(contested.map(|(account, name)| format!("{account} {name}"))).join(", ")
+    );
     let can_operate = result.operators().any(|operator| {
         let mut certificates = operator.certificates.values();
         !operator.is_disabled() && certificates.any(|record| !record.revoked && !record.superseded)
@@ -158,6 +164,7 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
     let all = [
         (true, unknown.as_str()),
         (!ended.conflicting_entities.is_empty(), conflicts.as_str()),
+        (!ended.merged.contested_aliases.is_empty(), contested.as_str()),
         (
             result.journal().is_required,
             "The backup rule is on. Until `keyward backup run --follow` runs for the restored Region, \
