@@ -9,6 +9,7 @@ import subprocess
 import aws_encryption_sdk
 import botocore.session
 import pytest
+from follow_support import protected
 from support import ROOT
 from trail_samples import ACCOUNT, calls, event, write
 
@@ -329,6 +330,9 @@ def test_no_other_file_and_no_restated_quota_hides_logged_throttling(fit, tmp_pa
     lake = {"QueryResultRows": [[{name: one[name]} for name in names] for one in events]}
     (tmp_path / "lake").write_text(json.dumps(lake))
     assert "export errorCode too" in fit("lake", status=1)["Summary"]
+    rows = [{name: one[name] for name in names} for one in events]
+    assert "export errorCode too" in fit(rows, status=1)["Summary"]
+    assert fit([row | {"errorCode": None} for row in rows])["Verdict"] == "Fits"
     write(logs / "b.json", events)
     assert "1 calls were throttled" in fit(logs, status=1)["Summary"]
     own = f"[[quota]]\nscope = 'account'\nholder = '{ACCOUNT}'\ncovers = 'symmetric-crypto'\nper_second = "
@@ -336,3 +340,18 @@ def test_no_other_file_and_no_restated_quota_hides_logged_throttling(fit, tmp_pa
     assert fit(logs, "--quotas=aws", quotas=f"{own}200000")["Verdict"] == "Fits"
     (logs / "c.json").symlink_to("nowhere")
     assert "c.json" in str(fit(logs, "--quotas=aws", quotas=f"{own}200000", status=1))
+
+
+@pytest.mark.parametrize("window", ["second", "minute", "day"])
+def test_a_restated_quota_does_not_hide_what_a_region_has_throttled(fit, binary, tmp_path, window):
+    with protected(binary, tmp_path) as site:
+        site(f"quota set --each-principal --limit 2/{window}")
+        kms = site.kms(attempts=1)
+        with pytest.raises(kms.exceptions.ClientError, match="ThrottlingException"):
+            for _ in range(1000):
+                kms.list_keys()
+        records = site.run("audit query --output json --error ThrottlingException").stdout
+    (tmp_path / "log").write_text(records.splitlines()[0])
+    for limit, status in [(1, 1), (2, 1), (3, 0)]:
+        report = fit("log", quotas=f"{EACH}per_{window} = {limit}", status=status)
+        assert ("1 calls were throttled" in report["Summary"]) == bool(status)

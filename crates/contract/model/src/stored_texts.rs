@@ -133,6 +133,13 @@ pub fn open_loop_rates(pace: &str) -> Option<&str> {
     Some(pace.strip_prefix("open loop, ")?.split_once(" calls")?.0)
 }
 
+/// Returns the limit and the name of its window, from the message of a call that a quota has throttled.
+#[must_use]
+pub fn exceeded_limit(message: &str) -> Option<(u64, &str)> {
+    let (limit, rest) = message.strip_prefix("Rate exceeded: ")?.split_once(" calls a ")?;
+    Some((limit.parse().ok()?, rest.split(' ').next()?))
+}
+
 /// What a recorded denial names as its cause.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs)]
@@ -246,6 +253,7 @@ mod tests {
             let _ = (
                 denied(sid),
                 ground(sid),
+                exceeded_limit(sid),
                 reason("AccessDenied", sid),
                 reason("MalformedPolicyDocument", sid),
             );

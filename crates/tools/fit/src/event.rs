@@ -4,8 +4,8 @@ use std::borrow::Cow;
 use std::collections::BTreeMap;
 
 use keyward_api::{Operation, QuotaPool};
-use keyward_model::KeySpec;
-use keyward_quota::Pool;
+use keyward_model::{KeySpec, stored_texts};
+use keyward_quota::{Pool, Window};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 use time::OffsetDateTime;
@@ -37,7 +37,10 @@ pub(crate) struct Event<'a> {
     pub request_id: Member<'a>,
     #[serde(rename = "eventID")]
     pub event_id: Member<'a>,
+    /// Only a whole event is certain to have it.
+    pub event_version: Option<IgnoredAny>,
     pub error_code: Member<'a>,
+    pub error_message: Member<'a>,
     pub recipient_account_id: Member<'a>,
     pub user_identity: Option<Identity<'a>>,
     pub request_parameters: Option<Parameters<'a>>,
@@ -136,6 +139,20 @@ impl<'a> Event<'a> {
     /// Returns whether a Keyward node has written the event.
     pub fn is_of_keyward(&self) -> bool {
         self.additional_event_data.as_ref().is_some_and(|it| it.keyward.is_some())
+    }
+
+    /// Returns whether nothing that matters can have been left out, as a query does with its other columns.
+    pub fn is_whole(&self) -> bool {
+        match text(&self.event_source) {
+            Some(KMS) => self.event_version.is_some() || self.error_code.is_some(),
+            source => source.is_some() || self.bookkeeping.is_some(),
+        }
+    }
+
+    /// Returns the limit that has throttled the call, if the event names it, as Keyward's do.
+    pub fn exceeded_limit(&self) -> Option<(u64, Window)> {
+        let (limit, name) = stored_texts::exceeded_limit(text(&self.error_message)?)?;
+        Some((limit, Window::ALL.into_iter().find(|it| it.name() == name)?))
     }
 
     /// Returns the second since 1970, and the millisecond if the event has it.

@@ -20,7 +20,7 @@ const MEMBERS: &str = "eventSource eventName eventTime eventType awsRegion reque
     recipientAccountId userIdentity requestParameters resources additionalEventData arn accountId invokedBy \
     userName principalId sessionContext sessionIssuer encryptionAlgorithm sourceEncryptionAlgorithm \
     destinationEncryptionAlgorithm signingAlgorithm keyPairSpec encryptionContext customKeyStoreId \
-    replicaRegion";
+    replicaRegion errorMessage";
 const STRUCTURES: [&str; 7] = [
     "userIdentity",
     "requestParameters",

@@ -88,11 +88,7 @@ pub(crate) fn add_at_depth(log: &mut Log, bytes: &[u8], depth: usize) -> Result<
         Some(Ok((Event { wrapped: Some(inner), .. }, length))) if depth == 0 => {
             (exports::add_text(log, &inner.0, 1), length)
         }
-        Some(Ok((event, length)))
-            if event.event_source.is_some() || event.bookkeeping.is_some() =>
-        {
-            (log.add(&event), length)
-        }
+        Some(Ok((event, length))) if event.is_whole() => (log.add(&event), length),
         _ => parse(bytes).map(|(value, length)| (exports::add(log, value, depth), length))?,
     };
     added.map(|()| length).map_err(Stop::Invalid)

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_audit::SUMMARY_EVENT;
-use keyward_quota::Pool;
+use keyward_quota::{Pool, Window};
 
 use crate::event::{Event, Identity, KMS, text};
 use crate::pages::Pages;
@@ -50,6 +50,8 @@ pub struct Source {
     /// Whether no other call of the principal shows the kind of its key.
     pub(crate) is_pool_open: bool,
     pub(crate) was_throttled: bool,
+    /// The limit that has throttled its calls, if the log names it.
+    pub(crate) exceeded: Option<(u64, Window)>,
     /// Whether its table has no column that could show that.
     pub(crate) hides_errors: bool,
     pub(crate) is_of_keyward: bool,
@@ -226,7 +228,9 @@ impl Log {
         };
         let was_throttled = text(&event.error_code) == Some("ThrottlingException");
         let names = [region, account, principal, key_store.unwrap_or_default()];
-        let errors = (was_throttled, self.hides_errors);
+        let exceeded = event.exceeded_limit().filter(|_| was_throttled);
+        let limit = exceeded.map(|(limit, window)| (limit, window.seconds()));
+        let errors = (was_throttled, limit, self.hides_errors);
         let key = hash((names, operation as usize, pool.index(), found.is_ok(), saving, errors));
         if let Some(known) = self.source_by_hash.get(&key) {
             return Ok(*known);
@@ -252,6 +256,7 @@ impl Log {
             is_pool_guessed: found.is_err(),
             is_pool_open: found.is_err(),
             was_throttled,
+            exceeded,
             hides_errors: self.hides_errors,
             is_of_keyward: event.is_of_keyward(),
             has_arn: text(&identity.arn).is_some(),
@@ -283,7 +288,8 @@ impl Log {
         let (calls, sources) = (&mut self.calls, &self.sources);
         let vagueness = |call: &Call| {
             let source = &sources[call.source as usize];
-            (!source.was_throttled, source.hides_errors, !source.has_arn, call.millisecond)
+            let errors = (!source.was_throttled, source.exceeded.is_none(), source.hides_errors);
+            (errors, !source.has_arn, call.millisecond)
         };
         calls.sort_unstable_by(|a, b| {
             (a.second, a.id).cmp(&(b.second, b.id)).then_with(|| vagueness(a).cmp(&vagueness(b)))

@@ -59,9 +59,12 @@ fn doubts(
         let all = log.sources.iter().zip(&limiter.routes).zip(&made);
         all.filter(|((source, route), _)| is(source, route)).map(|(_, calls)| calls).sum()
     };
-    let is_as_logged = |source: &Source, route: &[usize]| match source.is_of_keyward {
-        true => quotas.are_in_force && !route.is_empty(),
-        false => route.iter().any(|at| is_within_aws(&limiter.buckets[*at], source)),
+    let is_as_logged = |source: &Source, route: &[usize]| {
+        route.iter().map(|at| &limiter.buckets[*at]).any(|bucket| match source.exceeded {
+            Some((limit, window)) => bucket.limit.window == window && bucket.limit.limit <= limit,
+            None if source.is_of_keyward => quotas.are_in_force,
+            None => is_within_aws(bucket, source),
+        })
     };
     let logged = count(&|source, route| source.was_throttled && is_as_logged(source, route));
     let hidden = count(&|source, route| source.hides_errors && is_as_logged(source, route));
@@ -80,7 +83,7 @@ fn doubts(
     });
     [
         (log.lacks_calls || !log.unreadable.is_empty()).then(|| "The logs are incomplete".to_owned()),
-        (logged > 0).then(|| format!("{logged} calls were throttled under these quotas when they were logged")),
+        (logged > 0).then(|| format!("{logged} calls were throttled when they were logged, under these quotas or higher ones")),
         (hidden > 0).then(|| format!("A table cannot show whether {hidden} calls were throttled: export errorCode too")),
         (log.lacks_arns && quotas.names_principal()).then(|| "A quota names a principal, and a table has no ARNs: export userIdentity too".to_owned()),
         (open > 0 && is_too_many(Limiter::run_in_pools(traffic, quotas, other_pool).throttled)).then(|| {
