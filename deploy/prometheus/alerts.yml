@@ -165,6 +165,16 @@ groups:
         within four days
       description: Enlarge the disk, or set `audit.compress` and `audit.keep_backed_up_days`.
       manual: govern/audit.md#files
+  - alert: KeywardDiskUnwritable
+    expr: max_over_time(keyward_disk_unwritable[6m]) == 1 unless on (kms_region, instance) keyward_serving == 1
+    for: 1m
+    labels:
+      severity: critical
+    annotations:
+      summary: '{{ $labels.instance }} in {{ $labels.kms_region }} has stopped, because its {{ $labels.directory
+        }} disk takes no writes'
+      description: Free space on the disk, or repair it. The node exits, and serves again after its next start.
+      manual: govern/audit.md#if-a-disk-is-full
   - alert: KeywardAuditFailing
     expr: keyward_audit_failing == 1
     for: 1m

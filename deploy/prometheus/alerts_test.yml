@@ -407,6 +407,23 @@ tests:
         eval_time: 20m
         exp_samples: []
 
+  - name: KeywardDiskUnwritable
+    interval: 1m
+    input_series:
+      - series: keyward_disk_unwritable{kms_region="bad", instance="n1", directory="data"}
+        values: _x15 1 stale
+      - series: keyward_disk_unwritable{kms_region="good", instance="n1", directory="data"}
+        values: _x15 1 stale
+      - series: keyward_serving{kms_region="good", instance="n1"}
+        values: 1x14 0 1x44
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardDiskUnwritable", alertstate="firing", kms_region="bad"})
+        eval_time: 20m
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardDiskUnwritable", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 20m
+        exp_samples: []
+
   - name: KeywardAuditFailing
     interval: 1m
     input_series:

@@ -11,7 +11,7 @@ import pytest
 import yaml
 from monitoring import PROMETHEUS, LoneNode, Prometheus, dev_nodes, get
 from programs import program
-from support import ACCOUNT, OTHER_REGION, REGION, ROOT, Regions, run, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, run, wait_until
 
 RULES = [rule for group in yaml.safe_load((PROMETHEUS / "alerts.yml").read_text())["groups"] for rule in group["rules"]]
 RULE_TESTS = sorted(PROMETHEUS.glob("*_test.yml"))
@@ -92,6 +92,26 @@ def test_real_nodes_have_every_metric_and_label_of_the_rules_and_the_dashboard(b
         # Only a node with a certificate of its own for the AWS port has that holder.
         for label, values in re.findall(r'\b(outcome|reason|holder)=~?"(?!aws)(.*?)"', text):
             assert all(re.search(f'{label}="{value}"', series) for value in values.split("|")), text
+
+
+@pytest.mark.parametrize("end", ["repair", "signal"])
+def test_a_node_whose_disk_takes_no_writes_says_so_before_it_exits(binary, module_directory, end):
+    node = LoneNode(binary, module_directory("node"))
+    command = ["prlimit", "--fsize=0:", binary, "server", "--config", node.directory / "keyward.toml"]
+    with subprocess.Popen(command, stderr=subprocess.PIPE, text=True) as process:
+        try:
+            wait_until(lambda: process.poll() is not None or node.value("keyward_disk_unwritable", directory="data"))
+            assert node.value("keyward_serving") == 0
+            if end == "repair":
+                run("prlimit", f"--pid={process.pid}", "--fsize=unlimited")
+            else:
+                process.terminate()
+            log = process.communicate(timeout=TIMEOUT_SECONDS)[1]
+        finally:
+            process.kill()
+    assert process.returncode == 1 and "a disk takes no writes" in log
+    with node.running():
+        wait_until(lambda: node.value("keyward_disk_unwritable", directory="data") == 0)
 
 
 @pytest.fixture(scope="module")

@@ -24,13 +24,15 @@ pytestmark = pytest.mark.integration
 
 RULES = PROMETHEUS / "alerts.yml"
 STEP, PATIENCE = 15, 285
+# The trail or the database is the first to fail.
+FULL = "KeywardAuditFailing|KeywardDiskUnwritable"
 # The alert that names the cause, if the fault lasts. None is for what callers or operators cause on purpose.
 CAUSES = {
-    "all-disks-full": "KeywardAuditFailing",
+    "all-disks-full": FULL,
     "all-lost": "KeywardRegionNotServing",
     "backup-copied": "KeywardRegionNotServing",
     "clocks-wrong": "KeywardRegionTimeWrong",
-    "disk-full": "KeywardAuditFailing",
+    "disk-full": FULL,
     "hsm-gone": "KeywardAllRootsFailing",
     "machines-lost": "KeywardRegionNotServing",
     "majority-lost": "KeywardNoMajority",
@@ -160,7 +162,7 @@ def test_a_lasting_fault_pages_with_its_cause_and_routine_pages_nobody(binary, t
     moments = record(binary, name, tmp_path)
     if cause:
         series = (it for at, pair in enumerate(itertools.pairwise(moments)) for it in held(*pair, f"-{at}"))
-        check(tmp_path, series, f"group({PAGES % f', alertname={cause!r}'})", PATIENCE, [{"value": 1}])
+        check(tmp_path, series, f"group({PAGES % f', alertname=~{cause!r}'})", PATIENCE, [{"value": 1}])
     else:
         assert longest_failure_us(tmp_path / "report/history.csv") < 4_000_000
         check(tmp_path, replayed(moments, 900), f"max_over_time({PAGES % ''}[1h])", 900, [])

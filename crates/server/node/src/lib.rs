@@ -12,6 +12,7 @@
 //! # Files
 //! * `server.rs` starts a node, and `stop.rs` stops it. `observe.rs` serves its metrics, and
 //!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
+//!   `unwritable.rs` reports a disk that has stopped it.
 //! * `setup.rs` has the commands that create a Region or join one. With `bootstrap.rs`, a node does
 //!   that by itself.
 //! * `roots/` has the options of each root provider, and reaches TPMs and other key services.
@@ -55,6 +56,7 @@ mod stop;
 mod stopped;
 mod store_connector;
 mod targets;
+mod unwritable;
 mod usage_metrics;
 mod watch;
 

@@ -65,6 +65,7 @@ const HELP: &[(&str, &str)] = &[
     ("keyward_history_conflicts", "Conflicts between histories that no operator has dismissed"),
     ("keyward_disk_free_bytes", "Free space in bytes of the file system that holds a directory"),
     ("keyward_disk_size_bytes", "Size in bytes of the file system that holds a directory"),
+    ("keyward_disk_unwritable", "1 while a node that has failed cannot write to a directory"),
     ("keyward_injected_faults_total", "Calls that a fault rule has selected, by effect"),
     ("keyward_issuer_fetches_total", "Fetches of the keys of OpenID Connect issuers, by outcome"),
     ("keyward_issuers_failing", "OpenID Connect providers whose keys this node cannot refresh"),

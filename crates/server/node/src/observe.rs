@@ -211,7 +211,7 @@ fn update_process_stats() -> std::io::Result<()> {
     Ok(())
 }
 
-/// Serves health checks and metrics until the process ends.
+/// Serves health checks and metrics until the future is dropped.
 pub async fn serve(
     listener: Listener,
     kms: Arc<Kms<RealEnv>>,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::{self, FusedFuture, FutureExt};
 use keyward_audit::{RealFiles, Retention, Trail, TrailConfig};
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_env::{BoxFuture, Env, LocalBoxFuture, RealEnv};
@@ -206,7 +207,19 @@ fn run_boxed(
     development: Option<Development>,
     stop: BoxFuture<'_, ()>,
 ) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    Box::pin(run_node(config, mode, development, stop))
+    Box::pin(async move {
+        let mut stop = stop.fuse();
+        let result = run_node(config.clone(), mode, development, Box::pin(&mut stop)).await;
+        if let Some(failure) = result.as_ref().err().filter(|_| mode == RunMode::Serve)
+            && !stop.is_terminated()
+        {
+            tokio::select! {
+                () = crate::unwritable::report(&config, failure) => {}
+                () = stop => {}
+            }
+        }
+        result
+    })
 }
 
 async fn run_node(
@@ -385,14 +398,12 @@ async fn run_node(
         crate::watch::start(&kms, &config, metrics.as_ref());
         RealEnv.spawn(register_queued_operator(Arc::clone(&kms), config.node.data.clone()));
     }
+    // The port closes when this function returns.
+    let (_running, ended) = tokio::sync::oneshot::channel::<()>();
     if let Some(listener) = observe_listener {
-        RealEnv.spawn(observe::serve(
-            listener,
-            Arc::clone(&kms),
-            metrics,
-            config.observe.clone(),
-            config.proxy.clone(),
-        ));
+        let (section, proxies) = (config.observe.clone(), config.proxy.clone());
+        let serve = observe::serve(listener, Arc::clone(&kms), metrics, section, proxies);
+        RealEnv.spawn(future::select(Box::pin(serve), ended).map(drop));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));
     }
     if let Some(start) = start {

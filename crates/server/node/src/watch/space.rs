@@ -38,6 +38,7 @@ fn measure(config: &Config) -> Vec<DiskSpace> {
             .map(|it| it.saturating_mul(disk.f_frsize));
         metrics::gauge!("keyward_disk_size_bytes", "directory" => name).set(size_bytes as f64);
         metrics::gauge!("keyward_disk_free_bytes", "directory" => name).set(free_bytes as f64);
+        metrics::gauge!("keyward_disk_unwritable", "directory" => name).set(0);
         Some(DiskSpace { directory: name.to_owned(), size_bytes, free_bytes })
     };
     let directories = [("data", config.node.data.clone()), ("audit", config.audit_directory())];
