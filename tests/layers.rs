@@ -153,6 +153,19 @@ fn no_client_reaches_the_server_through_any_crate() {
 }
 
 #[test]
+fn support_and_contract_lie_below_the_client() {
+    let layer = |name: &Value| LAYERS.iter().find(|it| *name == it.0).expect("a layer").1;
+    let is_shared = |package: &&Value| {
+        let path = package["manifest_path"].as_str().expect("a path");
+        path.contains("/crates/support/") || path.contains("/crates/contract/")
+    };
+    let packages = packages();
+    let highest = packages.iter().filter(is_shared).max_by_key(|it| layer(&it["name"]));
+    let name = &highest.expect("a crate")["name"];
+    assert!(layer(name) < layer(&"keyward-client".into()), "{name} belongs in crates/tools");
+}
+
+#[test]
 fn the_tests_of_every_crate_give_libraries_the_same_features() {
     let packages = packages();
     let (features, others): (Vec<_>, Vec<_>) =

@@ -32,7 +32,7 @@ def settings(root: pathlib.Path) -> Iterator[str]:
 
 def reports(root: pathlib.Path) -> Iterator[str]:
     """Includes the copies that `OldFields` adds."""
-    source = (root / "crates/support/terminal/src/old_fields.rs").read_text()
+    source = (root / "crates/tools/terminal/src/old_fields.rs").read_text()
 
     def table(name: str) -> list[tuple[str, str]]:
         return re.findall(r'\("(.*?)", "(.*?)"\)', re.search(rf"(?s)const {name}:.*? = (.*?);", source)[1])

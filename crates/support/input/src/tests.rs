@@ -374,7 +374,7 @@ fn the_programs_read_files_only_through_this_crate() {
         "server/host",
         "server/hsm",
         "server/node",
-        "support/terminal",
+        "tools/terminal",
         "tools/commands",
         "tools/s3",
     ];
