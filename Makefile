@@ -28,10 +28,14 @@ export AWS_EC2_METADATA_DISABLED = true
 LTO = $(if $(filter package test-package bench,$(MAKECMDGOALS)),fat,false)
 export CARGO_PROFILE_RELEASE_LTO ?= $(LTO)
 
-help: ## List the targets
-	@sed -n 's/^\([a-z-]*\):.*## \(.*\)/  make \1\t\2/p' Makefile | expand -t 20
+help:
+	@for group in Try Build Test Check Generate Measure; do \
+		echo "$$group"; \
+		sed -n "s/^\([a-z0-9-]*\):.*## $$group: /  make \1\t/p" Makefile | expand -t 26; \
+	done
+	@echo "The Makefile has further targets, for parts of the tests and for single benchmarks."
 
-setup: ## Install what a build needs; afterwards plain cargo works
+setup: ## Build: Install what a build needs; afterwards plain cargo works
 	@deploy/setup.sh build
 	@deploy/link-rocksdb.sh quick
 
@@ -45,21 +49,21 @@ setup-tests: setup
 setup-long: setup-tests
 	@deploy/setup.sh long
 
-demo: setup ## Start a Region of three nodes, and show the main features
+demo: setup ## Try: Start a Region of three nodes, and show the main features
 	$(BUILD) --bin keyward
 	target/debug/keyward dev demo
 
-demo-regions: setup ## Start three Regions, lose one, and bring it back
+demo-regions: setup ## Try: Start three Regions, lose one, and bring it back
 	$(BUILD) --bin keyward
 	target/debug/keyward dev demo-regions
 
 DRILL_APP = target/debug/keyward drill app --seed examples/chaos/seed.toml --probe http://127.0.0.1:7499/
-demo-chaos: setup $(BOTO3_VENV)/ready ## Show how a careless and a careful application behave when their key service fails
+demo-chaos: setup $(BOTO3_VENV)/ready ## Try: Show how a careless and a careful application behave when their key service fails
 	$(BUILD) --bin keyward
 	$(DRILL_APP) --report target/careless -- $(BOTO3_VENV)/bin/python -B examples/chaos/careless.py 7499 || test -f target/careless/report.html
 	$(DRILL_APP) --report target/careful -- $(BOTO3_VENV)/bin/python -B examples/chaos/careful.py 7499
 
-demo-s3: setup $(BOTO3_VENV)/ready ## Encrypt objects in S3, and show who can read them and how often S3 calls KMS
+demo-s3: setup $(BOTO3_VENV)/ready ## Try: Encrypt objects in S3, and show who can read them and how often S3 calls KMS
 	$(BUILD) --bin keyward --bin keyward-s3
 	$(BOTO3_VENV)/bin/python -B examples/s3_demo.py target/debug/keyward
 
@@ -69,14 +73,14 @@ $(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
 	$(BOTO3_VENV)/bin/pip install --quiet $$(grep '^boto' $<)
 	touch $@
 
-build: setup-release ## Build the binaries for use: target/release/keyward and keyward-s3
+build: setup-release ## Build: Build the binaries for use: target/release/keyward and keyward-s3
 	$(BUILD) --release --bin keyward --bin keyward-s3
 
 # `BINARIES=DIR` packages or tests other binaries, and builds none.
 BINARIES ?= target/release
 BINARIES_BUILT = $(if $(filter file,$(origin BINARIES)),build)
 
-package: $(BINARIES_BUILT) ## Build the Debian package and the image, in target/package
+package: $(BINARIES_BUILT) ## Build: Build the Debian package and the image, in target/package
 	@deploy/setup.sh package
 	rm -rf target/package
 	deploy/package/deb.sh $(BINARIES) target/package
@@ -86,19 +90,19 @@ package: $(BINARIES_BUILT) ## Build the Debian package and the image, in target/
 test-residue: setup-release
 	cargo test --release --locked -p keyward-hsm -p keyward-crypto --test residue --test algorithms
 
-test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) setup-long $(VENV)/long-ready target/programs/ready ## Test the package under systemd, and the image under runc; needs root
+test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) setup-long $(VENV)/long-ready target/programs/ready ## Test: Test the package under systemd, and the image under runc; needs root
 	@deploy/setup.sh containers
 	$(PYTHON) -m pytest tests/clients/test_deploy_package.py tests/clients/test_deploy_image.py -m integration \
 		--keyward=$(BINARIES)/keyward
 
 # The tiers of tests (CONTRIBUTING.md). tests/tiers/selection.py says which test is in which.
-test: test-binaries $(VENV)/ready ## Test every crate, the formats, the surface, parity, and each main journey
+test: test-binaries $(VENV)/ready ## Test: Test every crate, the formats, the surface, parity, and each main journey
 	@$(TIER) quick
 
-test-long: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready ## Run all other functional tests: sweeps, faults, drills, clients, the browser
+test-long: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready ## Test: Run all other functional tests: sweeps, faults, drills, clients, the browser
 	@$(TIER) long
 
-test-timing: build setup-long $(VENV)/ready ## Check rates and latencies with an optimised build; needs a quiet machine
+test-timing: build setup-long $(VENV)/ready ## Test: Check rates and latencies with an optimised build; needs a quiet machine
 	@$(TIER) timing
 
 test-binaries: setup-tests
@@ -110,19 +114,22 @@ long-binaries: setup-long
 # Parts of the tiers.
 test-rust: test-crates test-region
 
-test-crates: setup-tests ## Test each crate by itself
+# Test each crate by itself.
+test-crates: setup-tests
 	cargo test --locked --workspace --no-fail-fast --exclude keyward --exclude keyward-sim -- --skip timing::
 
-test-region: setup-long ## Test Regions of real processes, with real faults
+# Test Regions of real processes, with real faults.
+test-region: setup-long
 	$(LONG_TEST) -p keyward --no-fail-fast -- --test-threads 4 --skip timing::
 
-costs: setup-long ## Count the instructions and allocations of each kind of call, and rewrite tests/costs/expected.tsv
+costs: setup-long ## Generate: Count the instructions and allocations of each kind of call, and rewrite tests/costs/expected.tsv
 	KEYWARD_NEW_COSTS=1 $(LONG_TEST) -p keyward --test costs -- --nocapture
 
 test-loom: setup
 	cargo test --locked --workspace --test loom
 
-test-sim: setup ## Run the simulator, and check that it finds each known bug
+# Run the simulator, and check that it finds each known bug.
+test-sim: setup
 	$(LONG_TEST) -p keyward-sim
 	$(LONG_TEST) -p keyward-sim -- --ignored
 
@@ -139,7 +146,8 @@ $(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-long
 	cd tests/clients/javascript && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	touch $@
 
-test-clients: test-parity test-other-clients ## Test unmodified clients, and check docs/reference/parity.md
+# Test unmodified clients, and check docs/reference/parity.md.
+test-clients: test-parity test-other-clients
 
 test-parity: test-binaries $(VENV)/ready
 	$(PYTHON) -m pytest tests/clients/parity
@@ -147,16 +155,19 @@ test-parity: test-binaries $(VENV)/ready
 test-other-clients: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready
 	$(LONG_PYTEST) tests/clients --ignore tests/clients/parity $(addprefix --ignore ,$(OPERATIONS))
 
-test-operations: long-binaries $(VENV)/long-ready ## Test bootstrap, load balancers, alerts and backups
+# Test bootstrap, load balancers, alerts and backups.
+test-operations: long-binaries $(VENV)/long-ready
 	$(LONG_PYTEST) $(OPERATIONS)
 
-test-stored-data: long-binaries $(VENV)/ready ## Open the data that earlier versions have written
+# Open the data that earlier versions have written.
+test-stored-data: long-binaries $(VENV)/ready
 	$(LONG_PYTEST) tests/upgrade
 
-test-surface: test-binaries $(VENV)/ready ## Check that no command, field, RPC, setting or metric has gone or changed
+# Check that no command, field, RPC, setting or metric has gone or changed.
+test-surface: test-binaries $(VENV)/ready
 	$(PYTHON) -m pytest tests/surface
 
-surface: test-binaries $(VENV)/ready ## Append new commands, fields, RPCs, settings and metrics to tests/surface
+surface: test-binaries $(VENV)/ready ## Generate: Append new commands, fields, RPCs, settings and metrics to tests/surface
 	$(PYTHON) -m pytest tests/surface --append
 
 $(VENV)/integrations-ready: tests/clients/integrations.txt $(VENV)/long-ready
@@ -167,21 +178,21 @@ $(VENV)/integrations-ready: tests/clients/integrations.txt $(VENV)/long-ready
 target/programs/ready: tests/clients/programs.txt
 	if command -v micromamba >/dev/null; then micromamba create --quiet --yes --prefix $(abspath $(@D)) --channel conda-forge --file $< && touch $@; fi
 
-test-integrations: long-binaries $(VENV)/integrations-ready target/programs/ready ## Test with third parties' programs, AWS's SDK for Rust, and earlier releases
+test-integrations: long-binaries $(VENV)/integrations-ready target/programs/ready ## Test: Test with third parties' programs, AWS's SDK for Rust, and earlier releases
 	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
 	@deploy/setup.sh containers
 	$(PYTHON) -m pytest tests -m integration --keyward=target/long/keyward
 
-parity: test-binaries $(VENV)/ready ## Run the conformance suite, and rewrite docs/reference/parity.md
+parity: test-binaries $(VENV)/ready ## Generate: Run the conformance suite, and rewrite docs/reference/parity.md
 	$(PYTHON) -m pytest tests/clients/parity --write-parity
 
-reference: test-binaries $(VENV)/ready ## Rewrite the pages of docs/reference that are generated from the code
+reference: test-binaries $(VENV)/ready ## Generate: Rewrite the pages of docs/reference that are generated from the code
 	$(PYTHON) -m pytest tests/manual --write-reference
 
-book: ## Build the manual with mdBook, in target/book
+book: ## Build: Build the manual with mdBook, in target/book
 	deploy/book.sh
 
-check: fmt scripts clippy docs deny ## Check formatting, lints, docs and licenses
+check: fmt scripts clippy docs deny ## Check: Check formatting, lints, docs and licenses
 
 fmt:
 	cargo fmt --all -- --check
@@ -204,55 +215,66 @@ docs: setup
 deny:
 	deploy/tool.sh cargo-deny --locked check licenses bans sources
 
-advisories: ## Check the dependencies for known vulnerabilities (needs the network)
+advisories: ## Check: Check the dependencies for known vulnerabilities (needs the network)
 	deploy/tool.sh cargo-deny --locked check advisories
 
-bench: setup-release setup-long ## Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
+bench: setup-release setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	python3 -B benches/figures.py $(ONLY)
 
-bench-quick: setup-release ## Compare the cost of calls with an echo server, in under two minutes; fails if a target is missed
+bench-quick: setup-release ## Measure: Compare the cost of calls with an echo server, in under two minutes; fails if a target is missed
 	python3 -B benches/figures.py --check quick
 
-bench-s3: build $(BOTO3_VENV)/ready ## Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed
+# Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed.
+bench-s3: build $(BOTO3_VENV)/ready
 	$(BOTO3_VENV)/bin/python -B benches/s3.py target/release/keyward
 
-bench-pods: build $(VENV)/ready ## Measure what 10,000 web identity sessions in a minute cost the leader; fails if one is refused
+# Measure what 10,000 web identity sessions in a minute cost the leader; fails if one is refused.
+bench-pods: build $(VENV)/ready
 	$(PYTHON) benches/pods.py target/release/keyward
 
-bench-console: build $(VENV)/long-ready ## Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB
+# Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB.
+bench-console: build $(VENV)/long-ready
 	$(PYTHON) benches/console.py target/release/keyward
 
-bench-restore: build $(VENV)/long-ready target/programs/ready ## Measure restores of 100,000 keys against fewer keys and 0.19.0, and --s3-versions; fails if a target is missed
+# Measure restores of 100,000 keys against fewer keys and 0.19.0, and --s3-versions; fails if a target is missed.
+bench-restore: build $(VENV)/long-ready target/programs/ready
 	$(PYTHON) benches/restore.py target/release/keyward --baseline $$(tests/upgrade/build-release.sh 76fa964 release)/keyward
 
-bench-follow: build $(VENV)/long-ready ## Measure what the backup rule costs, with up to 100,000 keys; fails if a target is missed
+# Measure what the backup rule costs, with up to 100,000 keys; fails if a target is missed.
+bench-follow: build $(VENV)/long-ready
 	$(PYTHON) benches/follow.py target/release/keyward
 
-bench-strain: build $(VENV)/long-ready ## Measure replication over a distant link, and overload; fails if a target is missed
+# Measure replication over a distant link, and overload; fails if a target is missed.
+bench-strain: build $(VENV)/long-ready
 	$(PYTHON) benches/strain.py target/release/keyward
 
-bench-fit: build $(VENV)/long-ready ## Measure `quota fit`, and compare it with replays; fails if a target is missed
+# Measure `quota fit`, and compare it with replays; fails if a target is missed.
+bench-fit: build $(VENV)/long-ready
 	$(PYTHON) benches/fit.py target/release/keyward
 
-bench-trail: build $(VENV)/long-ready ## Measure the disk and the searches of a compressed audit trail; fails if a target is missed
+# Measure the disk and the searches of a compressed audit trail; fails if a target is missed.
+bench-trail: build $(VENV)/long-ready
 	$(PYTHON) benches/trail.py target/release/keyward
 
-bench-beside: build $(VENV)/long-ready ## Compare the cost of calls with a build of 0.9.0; fails if a target is missed
+# Compare the cost of calls with a build of 0.9.0; fails if a target is missed.
+bench-beside: build $(VENV)/long-ready
 	$(PYTHON) benches/beside.py $$(tests/upgrade/build-release.sh b3a7e88 release)/keyward target/release/keyward
 
-bench-review: build $(VENV)/long-ready ## Measure the access review of 10,000 keys and 1,000 principals; fails if it takes over a minute
+# Measure the access review of 10,000 keys and 1,000 principals; fails if it takes over a minute.
+bench-review: build $(VENV)/long-ready
 	$(PYTHON) benches/review.py target/release/keyward
 
-screenshot: test-binaries setup-long $(VENV)/long-ready ## Rewrite docs/govern/console.png from sample data
+# Rewrite docs/govern/console.png from sample data.
+screenshot: test-binaries setup-long $(VENV)/long-ready
 	$(PYTHON) tests/clients/console_sample.py target/debug/keyward
 
-chaos: setup-long ## Ten minutes of random faults on three machines made of network namespaces
+chaos: setup-long ## Test: Ten minutes of random faults on three machines made of network namespaces
 	KEYWARD_CHAOS_SEED=$${KEYWARD_CHAOS_SEED:-$$(date +%s)} KEYWARD_CHAOS_SECONDS=600 $(LONG_TEST) -p keyward --test region chaos::timing:: -- --nocapture
 
-fuzz: setup ## Fuzz each parser in turn until stopped, guided by coverage. ONLY=name runs one, and SECONDS=n one pass
+fuzz: setup ## Test: Fuzz each parser in turn until stopped, guided by coverage. ONLY=name runs one, and SECONDS=n one pass
 	python3 -B tests/fuzz/run.py $(if $(ONLY),--only $(ONLY)) $(if $(SECONDS),--seconds $(SECONDS))
 
-sim: setup-release ## Simulate seeds until stopped
+sim: setup-release ## Test: Simulate seeds until stopped
 	cargo run --release --locked -p keyward-sim -- --seeds 0..1000000 --jobs 2
 
 clean:
