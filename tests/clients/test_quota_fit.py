@@ -331,7 +331,8 @@ def test_no_other_file_and_no_restated_quota_hides_logged_throttling(fit, tmp_pa
     (tmp_path / "lake").write_text(json.dumps(lake))
     assert "export errorCode too" in fit("lake", status=1)["Summary"]
     rows = [{name: one[name] for name in names} for one in events]
-    assert "export errorCode too" in fit(rows, status=1)["Summary"]
+    for more in [{}, {"eventVersion": "1.11"}, {"eventVersion": "1.11", "eventType": "a", "errorMessage": "b"}]:
+        assert "export errorCode too" in fit([row | more for row in rows], status=1)["Summary"]
     assert fit([row | {"errorCode": None} for row in rows])["Verdict"] == "Fits"
     write(logs / "b.json", events)
     assert "1 calls were throttled" in fit(logs, status=1)["Summary"]
@@ -355,3 +356,4 @@ def test_a_restated_quota_does_not_hide_what_a_region_has_throttled(fit, binary,
     for limit, status in [(1, 1), (2, 1), (3, 0)]:
         report = fit("log", quotas=f"{EACH}per_{window} = {limit}", status=status)
         assert ("1 calls were throttled" in report["Summary"]) == bool(status)
+    assert "1 calls were throttled" in fit("log", quotas=f"{EACH}per_day = 2", status=1)["Summary"]

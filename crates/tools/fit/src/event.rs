@@ -37,7 +37,7 @@ pub(crate) struct Event<'a> {
     pub request_id: Member<'a>,
     #[serde(rename = "eventID")]
     pub event_id: Member<'a>,
-    /// Only a whole event is certain to have it.
+    /// With the type, it marks a whole event.
     pub event_version: Option<IgnoredAny>,
     pub error_code: Member<'a>,
     pub error_message: Member<'a>,
@@ -144,7 +144,12 @@ impl<'a> Event<'a> {
     /// Returns whether nothing that matters can have been left out, as a query does with its other columns.
     pub fn is_whole(&self) -> bool {
         match text(&self.event_source) {
-            Some(KMS) => self.event_version.is_some() || self.error_code.is_some(),
+            Some(KMS) if self.error_code.is_some() => true,
+            Some(KMS) => {
+                self.event_version.is_some()
+                    && self.event_type.is_some()
+                    && self.error_message.is_none()
+            }
             source => source.is_some() || self.bookkeeping.is_some(),
         }
     }

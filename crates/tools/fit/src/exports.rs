@@ -206,9 +206,10 @@ pub(crate) fn add(log: &mut Log, value: Value, depth: usize) -> Result<(), &'sta
         return add(log, columns.swap_remove(at).1, depth);
     }
     check_ungrouped(columns.iter().map(|(name, _)| name.as_str()))?;
-    // JSON can omit an empty column, but not from a row that has all of them, such as the version.
-    let shows_errors = |name: &str| matches!(&*folded(name), "errorcode" | "eventversion");
-    let hides_errors = !columns.iter().any(|(name, _)| shows_errors(name));
+    // JSON can omit an empty column. A row with the version and the type counts as having all others.
+    let has = |wanted: &str| columns.iter().any(|(name, _)| folded(name) == wanted);
+    let is_whole = has("eventversion") && has("eventtype") && !has("errormessage");
+    let hides_errors = !has("errorcode") && !is_whole;
     let (paths, values): (Vec<_>, Vec<_>) =
         columns.into_iter().filter_map(|(name, value)| Some((path(&name)?, value))).unzip();
     log.hides_errors = hides_errors;

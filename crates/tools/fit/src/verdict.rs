@@ -61,7 +61,10 @@ fn doubts(
     };
     let is_as_logged = |source: &Source, route: &[usize]| {
         route.iter().map(|at| &limiter.buckets[*at]).any(|bucket| match source.exceeded {
-            Some((limit, window)) => bucket.limit.window == window && bucket.limit.limit <= limit,
+            Some((limit, window)) => {
+                let windows = window.seconds().div_ceil(bucket.limit.window.seconds());
+                bucket.limit.limit.saturating_mul(windows) <= limit
+            }
             None if source.is_of_keyward => quotas.are_in_force,
             None => is_within_aws(bucket, source),
         })
@@ -84,7 +87,7 @@ fn doubts(
     [
         (log.lacks_calls || !log.unreadable.is_empty()).then(|| "The logs are incomplete".to_owned()),
         (logged > 0).then(|| format!("{logged} calls were throttled when they were logged, under these quotas or higher ones")),
-        (hidden > 0).then(|| format!("A table cannot show whether {hidden} calls were throttled: export errorCode too")),
+        (hidden > 0).then(|| format!("A table cannot show whether {hidden} calls were throttled: export errorCode too, also where it is empty")),
         (log.lacks_arns && quotas.names_principal()).then(|| "A quota names a principal, and a table has no ARNs: export userIdentity too".to_owned()),
         (open > 0 && is_too_many(Limiter::run_in_pools(traffic, quotas, other_pool).throttled)).then(|| {
             format!("{open} calls lack their parameters, and do not fit if their keys are of another kind: export requestParameters too")
