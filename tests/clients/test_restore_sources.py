@@ -76,6 +76,24 @@ def test_a_clock_that_was_set_back_hides_no_lost_revocation_and_that_counts_once
         assert report["KeysKeptDisabled"] == report["RevocationsLost"] == [] and decrypts(app, blob)
 
 
+def test_each_lost_revocation_of_a_grant_names_that_grant(binary, tmp_path):
+    with protected(binary, tmp_path) as site:
+        key, kms = site.new_key(), site.kms()
+        revoked, retired = (
+            kms.create_grant(KeyId=key, GranteePrincipal=f"{IAM}:root", Operations=[operation, "RetireGrant"])
+            for operation in ["Decrypt", "Encrypt"]
+        )
+        site.job("run")
+        kms.revoke_grant(KeyId=key, GrantId=revoked["GrantId"])
+        kms.retire_grant(GrantToken=retired["GrantToken"])
+        lost = site.job("run")["Snapshot"]
+    (site.job.store / "snapshots" / os.path.basename(lost)).unlink()
+    assert {line.split(" ", 1)[1] for line in plan(site, "backup", "restore")["RevocationsLost"]} == {
+        f"RevokeGrant {key} {revoked['GrantId']}",
+        f"RetireGrant {key} {retired['GrantId']}",
+    }
+
+
 @pytest.mark.parametrize("kept_files", [0, 1])
 def test_a_trail_that_lacks_its_last_files_is_reported(binary, tmp_path, kept_files):
     with protected(binary, tmp_path) as site:

@@ -8,7 +8,7 @@ use std::sync::Arc;
 
 use keyward_audit::{ChainHash, Filter, Order, RealFiles, Verification, event_time};
 use keyward_model::KeyId;
-use keyward_state::{HistoryId, Place, State, TrailEnd};
+use keyward_state::{GrantId, HistoryId, Place, State, TrailEnd};
 use serde_json::Value;
 
 use super::trails::{CALL_MS_MAX, Trail};
@@ -95,6 +95,8 @@ pub struct AuditLosses {
     pub materials: BTreeMap<KeyId, i64>,
     /// Changes that may have taken access away, by event and subject, with the time of the last one.
     pub restrictions: BTreeMap<(String, String), i64>,
+    /// The grants that these changes have ended.
+    pub revoked_grants: BTreeSet<(KeyId, GrantId)>,
     /// Why files could not be read that can hide no loss.
     pub unread: Vec<String>,
     /// The last record of each trail that was read without a flaw.
@@ -107,6 +109,12 @@ pub struct AuditLosses {
 fn time_of(line: &str) -> Option<i64> {
     let time: prost_types::Timestamp = event_time(line)?.parse().ok()?;
     time.seconds.checked_mul(1000)?.checked_add(i64::from(time.nanos / 1_000_000))
+}
+
+/// Returns the grant that a call has ended. If the call had only a token, the node has added the id.
+fn grant_of(record: &Value) -> Option<GrantId> {
+    let ids = ["requestParameters", "additionalEventData"].map(|it| record[it]["grantId"].as_str());
+    hex::decode(ids.into_iter().flatten().next()?).ok()?.try_into().ok()
 }
 
 impl AuditLosses {
@@ -234,7 +242,10 @@ impl AuditLosses {
             && (!name.starts_with("Create") || name == "CreatePolicyVersion");
         if is_lost && (exists || key.is_none()) && (is_iam_change || RESTRICTIONS.contains(&name)) {
             let parameters = || format!("{:.200}", record["requestParameters"].to_string());
-            let subject = key.map_or_else(parameters, |key| key.to_string());
+            let mut subject = key.map_or_else(parameters, |key| key.to_string());
+            let grant = grant_of(record).filter(|_| key.is_some());
+            self.revoked_grants.extend(key.zip(grant));
+            subject.extend(grant.map(|id| format!(" {}", hex::encode(id))));
             let name = name.escape_debug().to_string();
             let last = self.restrictions.entry((name, subject)).or_insert(time);
             *last = time.max(*last);

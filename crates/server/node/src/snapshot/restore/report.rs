@@ -213,7 +213,7 @@ impl Report<'_> {
         vec![
             ("PrincipalsLost", strings(&ended.lost_principals)),
             ("AccessKeysLost", strings(&ended.lost_access_keys)),
-            ("GrantsLost", grants(&merged.omitted_grants)),
+            ("GrantsLost", grants(&(&merged.omitted_grants - &audit.revoked_grants))),
             ("RevocationsLost", strings(undone)),
             ("KeyMaterialsLost", strings(known.chain(recorded))),
             ("KeysLost", strings(keys)),

@@ -131,7 +131,10 @@ impl Known<'_> {
         if let Some(end) = stored.copied.filter(|it| it.sequence > trail.known && unread.is_empty())
             && !has_record(&stored.directory, end).await
         {
-            let why = format!("the trail of node {node} ends before its record {}", end.sequence);
+            let why = format!(
+                "the trail of node {node} ends before its record {}, or has another in its place",
+                end.sequence
+            );
             unread.push(UnreadFile { why, last: Some(end.sequence) });
         }
         let may_hide = |file: &UnreadFile| {
