@@ -39,7 +39,8 @@ fn every_ciphertext_decrypts_after_a_restore_from_a_continuous_backup() {
 fn a_store_keeps_the_keys_and_revocations_of_all_its_histories() {
     let options = Options { histories: true, ..Options::default() };
     let mut sum = Counters::default();
-    for seed in 0..SEEDS / 2 {
+    // In the last seed, a store with an unmerged end is empty for a moment.
+    for seed in (0..SEEDS / 2).chain([9_400_000]) {
         let outcome = run(seed, &options);
         assert!(
             outcome.violations.is_empty(),

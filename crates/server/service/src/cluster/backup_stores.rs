@@ -101,13 +101,16 @@ impl<E: Env> Cluster<E> {
                 Lookup::Forgotten | Lookup::Unknown => lacked.push(other),
             }
         }
-        let unmerged = lacked.iter().take(UNMERGED_MAX).map(|it| (it.snapshot.clone(), it.end));
+        // A store that has lost its backups says nothing about the ends that it had.
+        let earlier = known.filter(|_| is_lost).into_iter().flat_map(|it| &it.unmerged);
+        let earlier = earlier.filter(|(_, end)| stored(end.history).is_none()).cloned();
+        let unmerged = lacked.iter().map(|it| (it.snapshot.clone(), it.end)).chain(earlier);
         let record = StoreRecord {
             store: store.to_owned(),
             job: job.clone(),
             reached: now_reached.or(reached),
             is_lost,
-            unmerged: unmerged.collect(),
+            unmerged: unmerged.take(UNMERGED_MAX).collect(),
         };
         // So the history that has last written to a store is the base of its restores.
         let rank = others().filter_map(|it| it.rank).max().map_or(0, |it| it.saturating_add(1));
