@@ -186,6 +186,14 @@ def test_archived_objects_stop_no_restore_but_an_archived_end_is_a_loss(forked):
         assert "InvalidObjectState" in str(partial["Warnings"])
 
 
+def test_a_shortened_trail_of_a_merged_history_may_hide_a_loss(forked, tmp_path):
+    store = shutil.copytree(forked.site.job.store, tmp_path / "store")
+    for file in (store / "audit/node-1").rglob("*.jsonl.gz"):
+        file.unlink()
+    found = plan(forked.site, "backup", "restore", "--from", store, "--refuse-losses", status=1)
+    assert "ends before its record" in str(found["Warnings"])
+
+
 def test_an_end_of_a_replaced_authority_is_merged_only_when_named(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         site(f"snapshot save {tmp_path}/early")

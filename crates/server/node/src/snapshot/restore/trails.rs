@@ -48,7 +48,7 @@ pub struct Trail {
     pub is_earlier: bool,
     /// What its node has committed, according to the backup and the sources.
     pub heads: Vec<ChainHead>,
-    /// Why files were not downloaded, and whether each may hide a loss.
+    /// Why records are missing, and whether each cause may hide a loss.
     pub unread: Vec<(String, bool)>,
 }
 
@@ -117,7 +117,7 @@ impl Known<'_> {
                 break;
             }
         }
-        let mut unread = match unread {
+        let unread = match unread {
             Some(files) => files,
             None => (stored.fetch)(0).await,
         };
@@ -135,14 +135,14 @@ impl Known<'_> {
                 "the trail of node {node} ends before its record {}, or has another in its place",
                 end.sequence
             );
-            unread.push(UnreadFile { why, last: Some(end.sequence) });
+            trail.unread.push((why, true));
         }
         let may_hide = |file: &UnreadFile| {
             !self.backup.was_removed(node)
                 && !has_later
                 && file.last.is_none_or(|last| last > trail.known)
         };
-        trail.unread = unread.iter().map(|file| (file.why.clone(), may_hide(file))).collect();
+        trail.unread.extend(unread.iter().map(|file| (file.why.clone(), may_hide(file))));
         trail
     }
 
