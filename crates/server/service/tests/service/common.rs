@@ -60,12 +60,12 @@ pub async fn region_on_files(
     directory: &std::path::Path,
     files: Arc<dyn keyward_audit::Files>,
 ) -> Arc<Kms<RealEnv>> {
-    region_and_authority(version, name, directory, files, |_| {}).await.0
+    region_and_authority((version, Timers::DEFAULT), name, directory, files, |_| {}).await.0
 }
 
 /// Like [`region_on_files`], and returns the Region's authority too.
 pub async fn region_and_authority(
-    version: RegionVersion,
+    (version, timers): (RegionVersion, Timers),
     name: &str,
     directory: &std::path::Path,
     files: Arc<dyn keyward_audit::Files>,
@@ -77,7 +77,7 @@ pub async fn region_and_authority(
     let arena = ArenaConfig { bytes: ARENA_BYTES_MIN, grows: false, allow_unlocked: true };
     let config = HsmConfig { cache_max_entries: 16, arena };
     let hsm = Hsm::new(Arc::new(root), RealEnv.entropy(), &config).unwrap();
-    let config = NodeConfig::new(1, "127.0.0.1:1".to_owned(), Timers::DEFAULT);
+    let config = NodeConfig::new(1, "127.0.0.1:1".to_owned(), timers);
     let (log, state) = (Arc::new(MemStore::default()), Arc::new(MemStore::default()));
     let node = Node::start(config, RealEnv, log, state, Arc::new(NoPeers)).await.unwrap();
     let config = TrailConfig::new(directory.to_owned(), 1, region.clone());
@@ -93,7 +93,7 @@ pub async fn region_and_authority(
         recovery_key: None,
         version,
         region,
-        timers: Timers::DEFAULT,
+        timers,
         purpose: Purpose::Dev,
         operator: operator.principal.clone(),
         ca_certificate: authority.certificate().to_vec(),

@@ -16,6 +16,7 @@ use std::time::Duration;
 
 use keyward_api::RPCS;
 use keyward_api::actions::ACTIONS;
+use keyward_state::Timers;
 use rustix::time::{ClockId, clock_gettime};
 
 use crate::allocations::ALLOCATIONS;
@@ -24,6 +25,8 @@ use crate::fake_token::FakeToken;
 
 /// A full page takes up to a hundred allocations for each item.
 const ALLOCATIONS_MAX: u64 = 100 * account::PAGE as u64;
+/// On a busy machine, a large call outlasts the default lease, and the pipeline then repeats it. This lease lasts.
+const TIMERS: Timers = Timers { election_ms_max: 30_000, lease_ttl_ms: 60_000, ..Timers::DEFAULT };
 /// The calls that cannot succeed here, and why.
 const REJECTED: &[(&[&str], &str)] = &[
     (

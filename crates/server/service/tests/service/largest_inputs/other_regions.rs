@@ -24,7 +24,7 @@ pub async fn wired_region(name: &str, directory: &Path) -> (Service, Authority, 
     let wire = Arc::new(Wire::default());
     let connect = |kms: &Kms<RealEnv>| kms.links.set_region_transport(Arc::<Wire>::clone(&wire));
     let (kms, authority) = region_and_authority(
-        RegionVersion::NEWEST,
+        (RegionVersion::NEWEST, super::TIMERS),
         name,
         &directory.join(name),
         Arc::new(RealFiles),
