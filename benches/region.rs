@@ -67,7 +67,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use report::{Verdict, figure, figure_with_limit};
 use support::{KEYWARD, Load, Ports, Region, create_key, encrypt, resident_mb, set_enabled};
 
@@ -245,7 +245,7 @@ async fn measure_node_failure(region: &mut Region, key: &str, times: usize, plan
             RealEnv.boot_now() - began
         };
         if planned {
-            let change = <RealEnv as Env>::Runtime::spawn(change);
+            let change = RealEnv.start(change);
             region.stop(stopped);
             delays.push(change.await.expect("the task completes"));
         } else {

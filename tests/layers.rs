@@ -140,7 +140,7 @@ fn no_client_reaches_the_server_through_any_crate() {
             for used in list(&package["dependencies"]).iter().filter(|it| it["kind"] != "dev") {
                 let name = &used["name"];
                 assert!(
-                    name != "openraft" && name != "rocksdb",
+                    !name.as_str().expect("a name").starts_with("openraft") && name != "rocksdb",
                     "{} reaches {name}",
                     client["name"]
                 );

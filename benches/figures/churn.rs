@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_client::{Client, Retry};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
 use crate::report::{Verdict, figure, figure_with_limit};
@@ -25,7 +25,7 @@ pub async fn measure_memory_after_changes(count: usize) {
     for tenth in 0..10 {
         let start = |key: &String| {
             let (client, key) = (Arc::clone(&client), key.clone());
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 for number in tenth * cycles..(tenth + 1) * cycles {
                     cycle(&client, &key, number).await;
                 }

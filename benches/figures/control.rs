@@ -5,7 +5,7 @@ use std::io::Write;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_load::percentile;
 
 use crate::loads::{closed_loop, count_calls, load_target, measure, open_loop};
@@ -90,9 +90,8 @@ pub async fn measure_interference() {
         let without = measure(&calls, open_loop(CALL_RATE, WINDOW, round)).await;
         let cpu_before = process_cpu_time(pid);
         let changes = Arc::clone(&changes);
-        let changes = <RealEnv as Env>::Runtime::spawn(async move {
-            measure(&changes, open_loop(CHANGE_RATE, WINDOW, round)).await
-        });
+        let changes = RealEnv
+            .start(async move { measure(&changes, open_loop(CHANGE_RATE, WINDOW, round)).await });
         let with = measure(&calls, open_loop(CALL_RATE, WINDOW, round)).await;
         let (made, failed) = count_calls(&changes.await.expect("the task completes"));
         let expected = 0.7 * CHANGE_RATE * WINDOW.as_secs_f64();

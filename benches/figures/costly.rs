@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use keyward_client::{Client, Retry};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_model::limits::ALIASES_PER_KEY_MAX;
 use keyward_proto::v1;
 use serde_json::json;
@@ -67,7 +67,7 @@ async fn create_costly_key(client: &Client) -> String {
 async fn call_costly_key(clients: &[Arc<Client>], key: &str, end: Duration) -> Vec<String> {
     let callers = (0..CALLERS).zip(clients.iter().cycle()).map(|(number, client)| {
         let (client, key) = (Arc::clone(client), key.to_owned());
-        <RealEnv as Env>::Runtime::spawn(async move {
+        RealEnv.start(async move {
             RealEnv.sleep(RAMP * number / CALLERS).await;
             let mut codes = Vec::new();
             while RealEnv.boot_now() < end {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::Retry;
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_load::{IntervalStats, Measurement, Plan, Workload, percentile};
 use keyward_proto::v1;
 use keyward_report::html_page;
@@ -128,10 +128,7 @@ async fn kill_keyward_leader(region: &mut Region, key: &str, results: &mut Syste
     let leader = region.leader().await;
     let others: Vec<u16> = (1..=3).filter(|node| *node != leader).collect();
     let target = load_target(region, &[1, 2, 3], vec![key.to_owned()], "encrypt").await;
-    let load =
-        <RealEnv as Env>::Runtime::spawn(
-            async move { measure(&target, leader_failure_plan()).await },
-        );
+    let load = RealEnv.start(async move { measure(&target, leader_failure_plan()).await });
     RealEnv.sleep(KILL_AFTER).await;
     let client = region.client(&others);
     region.kill(leader);
@@ -157,10 +154,7 @@ async fn kill_openbao_leader(bao: &Arc<RwLock<OpenBao>>, results: &mut SystemRes
     let leader = bao.read().await.leader().await;
     let other = (leader + 1) % 3;
     let target = bao.read().await.encrypt_workload();
-    let load =
-        <RealEnv as Env>::Runtime::spawn(
-            async move { measure(&target, leader_failure_plan()).await },
-        );
+    let load = RealEnv.start(async move { measure(&target, leader_failure_plan()).await });
     RealEnv.sleep(KILL_AFTER).await;
     bao.write().await.kill(leader);
     let killed = RealEnv.boot_now();

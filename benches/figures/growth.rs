@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use keyward_client::Retry;
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use parking_lot::Mutex;
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
@@ -176,7 +176,7 @@ impl Load {
     /// Makes about this many calls. Returns the node's CPU time for one, in microseconds.
     async fn measure(self: &Arc<Self>, calls: usize) -> f64 {
         let (before, each) = (ThreadTimes::of(self.pid), calls.div_ceil(IN_FLIGHT));
-        let start = |_| <RealEnv as Env>::Runtime::spawn(Arc::clone(self).call(each));
+        let start = |_| RealEnv.start(Arc::clone(self).call(each));
         for task in (0..IN_FLIGHT).map(start).collect::<Vec<_>>() {
             task.await.expect("the task completes");
         }

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::Client;
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_load::{Target, percentile};
 use keyward_pkcs11::STORE_TOKEN_THREADS;
 use keyward_proto::v1;
@@ -185,7 +185,7 @@ impl Bench {
         wait_until("the store works", PATIENCE, works).await;
         self.token.set_hanging(hangs);
         let (stored, plan) = (Arc::clone(&self.stored), open_loop(STORE_RATE, self.window, !seed));
-        let stored = <RealEnv as Env>::Runtime::spawn(async move { measure(&stored, plan).await });
+        let stored = RealEnv.start(async move { measure(&stored, plan).await });
         let ordinary = measure(&self.ordinary, open_loop(ORDINARY_RATE, self.window, seed)).await;
         let (succeeded, failed) = count_calls(&stored.await.expect("the task completes"));
         self.token.set_hanging(false);

@@ -10,7 +10,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_client::{Client, ClientConfig};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 
 use crate::report::figure;
 use crate::servers::{BenchServer, median, report_ratio_interval};
@@ -71,7 +71,7 @@ pub async fn generate_load_if_requested() -> bool {
             let client = Arc::clone(&clients[sent as usize % clients.len()]);
             let (in_flight, throttled, other, key) =
                 (Arc::clone(&in_flight), Arc::clone(&throttled), Arc::clone(&other), key.clone());
-            drop(<RealEnv as Env>::Runtime::spawn(async move {
+            drop(RealEnv.start(async move {
                 let result = encrypt(&client, &key).await;
                 let is_throttled = result.is_err_and(|error| error.throttle.is_some());
                 if is_throttled { throttled } else { other }.fetch_add(1, Ordering::Relaxed);
@@ -126,7 +126,7 @@ async fn measure_p99(clients: &[Arc<Client>], key: &str) -> f64 {
         .iter()
         .map(|client| {
             let (client, key) = (Arc::clone(client), key.to_owned());
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let mut latencies = Vec::new();
                 let mut next = RealEnv.boot_now();
                 while next < end {

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, Retry};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
 use crate::report::{Verdict, figure_with_limit};
@@ -135,7 +135,7 @@ async fn measure_lag(regions: &Regions, virginia: &Arc<Client>, ireland: &Arc<Cl
         .map(|number| {
             let (client, stop) = (Arc::clone(virginia), Arc::clone(&stop));
             let keys = other_keys.clone();
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let (began, mut count) = (RealEnv.boot_now(), 0u32);
                 while !stop.load(Ordering::Relaxed) {
                     let key = &keys[(count as usize * CHANGERS + number) % keys.len()];
@@ -180,7 +180,7 @@ async fn measure_lag(regions: &Regions, virginia: &Arc<Client>, ireland: &Arc<Cl
 async fn measure_failover(regions: &Regions, keys: usize) {
     let clients: Vec<_> = (0..CREATORS).map(|_| regions.client(VIRGINIA, CALL_TIMEOUT)).collect();
     let creators = clients.into_iter().enumerate().map(|(number, client)| {
-        <RealEnv as Env>::Runtime::spawn(async move {
+        RealEnv.start(async move {
             let mut last = String::new();
             for _ in (number..keys).step_by(CREATORS) {
                 last = create_multi_region_key(&client, &NAMES[..2]).await;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
 
 use crate::loads::{
@@ -32,7 +32,7 @@ pub async fn create_keys(region: &Region, count: usize) -> Vec<String> {
         .map(|_| {
             let client = Arc::clone(&client);
             let (remaining, created) = (Arc::clone(&remaining), Arc::clone(&created));
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let take = |n: usize| n.checked_sub(1);
                 while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                     let key = create_key(&client).await.expect("a key");

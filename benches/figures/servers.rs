@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keyward_client::{CallError, Client, DataPlane};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_proto::v1::EncryptResponse;
 use keyward_proto::v1::stream_request::Call;
@@ -239,7 +239,7 @@ impl BenchServer {
                     if let BenchCall::StreamedEncrypt(streams, _) = call { *streams } else { 1 };
                 let stream = Arc::clone(&self.streams[number % streams]);
                 let (stop, call) = (Arc::clone(&stop), call.clone());
-                <RealEnv as Env>::Runtime::spawn(async move {
+                RealEnv.start(async move {
                     let (mut succeeded, mut throttled) = (0u32, 0u32);
                     while !stop.load(Ordering::Relaxed) {
                         let result = call.make(&client, &stream).await;

@@ -13,7 +13,7 @@ use cryptoki::mechanism::aead::GcmParams;
 use cryptoki::object::Attribute;
 use cryptoki::session::UserType;
 use cryptoki::types::AuthPin;
-use keyward_env::{AsyncRuntime, Entropy, Env, OsEntropy, RealEnv};
+use keyward_env::{Entropy, Env, OsEntropy, RealEnv};
 use keyward_key_store::TokenTarget;
 use keyward_model::KeyId;
 use keyward_pkcs11::{STORE_TOKEN_THREADS, finalize_pkcs11_modules, open_store_token};
@@ -87,7 +87,7 @@ async fn call_driver(module: &str, key: KeyId, window: Duration) -> u64 {
     let end = RealEnv.boot_now() + window;
     let start_caller = |_| {
         let token = Arc::clone(&token);
-        <RealEnv as Env>::Runtime::spawn(async move {
+        RealEnv.start(async move {
             let mut calls = 0;
             while RealEnv.boot_now() < end {
                 token.encrypt(key, PLAINTEXT.to_vec(), AAD.to_vec()).await.expect("encrypted");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_check::{ObservedKeyState, Step};
 use keyward_client::{CallError, Client, ClientConfig};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use tokio::sync::Mutex;
 
@@ -16,7 +16,7 @@ use crate::patient;
 use crate::support::machines::Machines;
 use crate::support::{PATIENCE, create_key, decrypt, set_enabled};
 
-type JoinHandle = <<RealEnv as Env>::Runtime as AsyncRuntime>::JoinHandle<()>;
+type JoinHandle = keyward_env::Task<()>;
 
 /// Number of keys at the start.
 const KEYS: usize = 4;
@@ -109,11 +109,11 @@ impl Clients {
         for node in 0..3 {
             let (this, key) = (Arc::clone(self), watched.clone());
             let watch = async move { this.watch_control_plane(node, key).await };
-            tasks.push(<RealEnv as Env>::Runtime::spawn(watch));
+            tasks.push(RealEnv.start(watch));
         }
         for number in 0..5 {
             let (this, rng) = (Arc::clone(self), SimRng::new(self.seed, RngStream::Client(number)));
-            tasks.push(<RealEnv as Env>::Runtime::spawn(async move {
+            tasks.push(RealEnv.start(async move {
                 match number {
                     0..=2 => this.use_keys(number as usize, rng).await,
                     _ => this.change_keys(rng).await,

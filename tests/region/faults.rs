@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_client::Retry;
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 
 use crate::bounds::{bound, expect_no_failure, limit, scenarios, stop_load};
@@ -59,7 +59,7 @@ pub async fn kill_leaders(rounds: u16) {
             .map(|node| {
                 let client = region.client(&[*node]);
                 let (stop, calls, key) = (Arc::clone(&stop), Arc::clone(&calls), key.clone());
-                <RealEnv as Env>::Runtime::spawn(async move {
+                RealEnv.start(async move {
                     let mut failures = Vec::new();
                     while !stop.load(Ordering::Relaxed) {
                         if let Err(error) = support::encrypt(&client, &key).await {
@@ -285,7 +285,7 @@ async fn a_new_node_receives_a_snapshot_if_the_log_was_purged() {
     let creators: Vec<_> = (0..CREATORS)
         .map(|_| {
             let (client, left) = (region.client(&[1]), Arc::clone(&left));
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let mut last = None;
                 let take = |n: u64| n.checked_sub(1);
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
@@ -338,7 +338,7 @@ async fn a_node_that_was_down_catches_up_with_many_changes() {
     let changers: Vec<_> = (0..CHANGERS)
         .map(|_| {
             let (client, left) = (region.client(&[1]), Arc::clone(&left));
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let key = create_key(&client).await.expect("a key");
                 let take = |n: u64| n.checked_sub(1);
                 while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {

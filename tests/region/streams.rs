@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_client::{CallError, DataPlane};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_proto::v1::data_plane_client::DataPlaneClient;
 use keyward_proto::v1::stream_request::Call;
@@ -103,7 +103,7 @@ async fn calls_on_a_stream_behave_like_unary_calls() {
     let calls: Vec<_> = (0..1000u32)
         .map(|number| {
             let (plane, key) = (Arc::clone(&plane), key.clone());
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let plaintext = number.to_be_bytes();
                 let sealed =
                     plane.encrypt(encrypt_request(&key, &plaintext)).await.expect("sealed");
@@ -240,7 +240,7 @@ async fn streams_fail_over_to_another_node() {
         .map(|_| {
             let (plane, key) = (Arc::clone(&plane), key.clone());
             let (stop, succeeded) = (Arc::clone(&stop), Arc::clone(&succeeded));
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 let mut failures = Vec::new();
                 while !stop.load(Ordering::Relaxed) {
                     match plane.encrypt(encrypt_request(&key, b"x")).await {

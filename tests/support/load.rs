@@ -6,7 +6,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use keyward_client::{CallError, Client};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 
 use super::encrypt;
 
@@ -22,7 +22,7 @@ pub struct LoadResult {
 /// A closed loop: each client encrypts again and again, one call at a time, until it is stopped.
 pub struct Load {
     stop: Arc<AtomicBool>,
-    clients: Vec<<<RealEnv as Env>::Runtime as AsyncRuntime>::JoinHandle<LoadResult>>,
+    clients: Vec<keyward_env::Task<LoadResult>>,
 }
 
 impl Load {
@@ -33,7 +33,7 @@ impl Load {
             .into_iter()
             .map(|client| {
                 let (stop, key) = (Arc::clone(&stop), key.to_owned());
-                <RealEnv as Env>::Runtime::spawn(async move {
+                RealEnv.start(async move {
                     let mut calls = LoadResult::default();
                     while !stop.load(Ordering::Relaxed) {
                         let began = RealEnv.boot_now();
@@ -93,7 +93,7 @@ impl OpenLoopLoad {
     {
         let load = Self { counts: Arc::default(), stop: Arc::default() };
         let (all, stop) = (Arc::clone(&load.counts), Arc::clone(&load.stop));
-        drop(<RealEnv as Env>::Runtime::spawn(async move {
+        drop(RealEnv.start(async move {
             let began = RealEnv.boot_now();
             let mut sent = 0;
             while !stop.load(Ordering::Relaxed) {
@@ -101,7 +101,7 @@ impl OpenLoopLoad {
                 while sent < due {
                     let response = call(Arc::clone(&clients[sent as usize % clients.len()]));
                     let counts = Arc::clone(&all);
-                    drop(<RealEnv as Env>::Runtime::spawn(async move {
+                    drop(RealEnv.start(async move {
                         let throttled =
                             |e: &CallError| e.code.as_deref() == Some("ThrottlingException");
                         let began = RealEnv.boot_now();

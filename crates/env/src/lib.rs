@@ -21,7 +21,6 @@ use thread_priority::{
 };
 
 pub use log_limit::LogLimit;
-pub use openraft_rt::{AsyncRuntime, Instant, OptionalSend, Select2};
 
 /// A future behind a pointer.
 ///
@@ -50,9 +49,6 @@ pub struct ProcessUsage {
 
 /// The environment that a node runs in.
 pub trait Env: Clone + Debug + Send + Sync + 'static {
-    /// The async runtime: spawn, sleep, timeout and channels.
-    type Runtime: AsyncRuntime;
-
     /// Returns the time since boot, including suspended time (`CLOCK_BOOTTIME`). Lease deadlines
     /// are points on this clock. Its rate may be slightly wrong, but it never jumps.
     fn boot_now(&self) -> Duration;
@@ -89,15 +85,10 @@ pub trait Env: Clone + Debug + Send + Sync + 'static {
     /// Starts a task that nobody waits for.
     fn spawn<F>(&self, future: F)
     where
-        F: Future<Output = ()> + Send + 'static,
-    {
-        drop(Self::Runtime::spawn(future));
-    }
+        F: Future<Output = ()> + Send + 'static;
 
     /// Sleeps on the runtime's own clock.
-    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
-        Self::Runtime::sleep(duration)
-    }
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send;
 
     /// Waits for `future`, at most for `duration`. Returns `None` after a timeout.
     fn timeout<F>(
@@ -107,10 +98,7 @@ pub trait Env: Clone + Debug + Send + Sync + 'static {
     ) -> impl Future<Output = Option<F::Output>> + Send
     where
         F: Future + Send,
-        F::Output: Send,
-    {
-        async move { Self::Runtime::timeout(duration, future).await.ok() }
-    }
+        F::Output: Send;
 }
 
 /// Randomness from the operating system, through `ring`.
@@ -142,7 +130,27 @@ pub fn skew_wall_clock(milliseconds: i64) {
 pub struct RealEnv;
 
 impl Env for RealEnv {
-    type Runtime = openraft_rt_tokio::TokioRuntime;
+    fn spawn<F>(&self, future: F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        drop(self.start(future));
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        #[expect(clippy::disallowed_methods, reason = "only `Env` may use this")]
+        tokio::time::sleep(duration)
+    }
+
+    async fn timeout<F>(&self, duration: Duration, future: F) -> Option<F::Output>
+    where
+        F: Future + Send,
+        F::Output: Send,
+    {
+        #[expect(clippy::disallowed_methods, reason = "only `Env` may use this")]
+        let limited = tokio::time::timeout(duration, future);
+        limited.await.ok()
+    }
 
     fn boot_now(&self) -> Duration {
         let now = rustix::time::clock_gettime(rustix::time::ClockId::Boottime);
@@ -213,7 +221,20 @@ impl Env for RealEnv {
     }
 }
 
+/// A task whose result can be awaited.
+pub type Task<T> = tokio::task::JoinHandle<T>;
+
 impl RealEnv {
+    /// Starts a task. It goes on if the handle is dropped.
+    pub fn start<F>(&self, future: F) -> Task<F::Output>
+    where
+        F: Future + Send + 'static,
+        F::Output: Send,
+    {
+        #[expect(clippy::disallowed_methods, reason = "only `Env` may use this")]
+        tokio::spawn(future)
+    }
+
     /// Blocks this thread. For waits of less than a millisecond, the resolution of the runtime's
     /// timers.
     pub fn block_for(&self, duration: Duration) {

@@ -231,13 +231,12 @@ impl RegionLossDemo {
         calls: &Arc<AtomicU64>,
         failures: &Arc<AtomicU64>,
     ) -> Result<Vec<tokio::task::JoinHandle<()>>, Failure> {
-        use keyward_env::AsyncRuntime;
         let dev_region = self.dev_regions()?.region(&self.directory, SYDNEY)?;
         let one = |_| {
             let client = dev_region.client("dev", &[], Duration::from_secs(5))?;
             let (key, stop) = (key.to_owned(), Arc::clone(stop));
             let (calls, failures) = (Arc::clone(calls), Arc::clone(failures));
-            Ok(<RealEnv as Env>::Runtime::spawn(async move {
+            Ok(RealEnv.start(async move {
                 while !stop.load(Ordering::Relaxed) {
                     let request = v1::EncryptRequest {
                         key_id: key.clone(),

@@ -11,8 +11,8 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
-use keyward_env::{AsyncRuntime, Env};
 use keyward_hsm::{
     ARENA_BYTES_MIN, ArenaConfig, EnvClock, Hsm, HsmConfig, RootId, RootWatchConfig,
 };
@@ -20,6 +20,7 @@ use keyward_model::{NodeId, Region};
 use keyward_raft::{BoxFuture, Node, NodeConfig, SnapshotConfig, StartError, Transport};
 use keyward_service::{Kms, Pipeline};
 use keyward_state::{MemStore, Purpose, Timers};
+use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 
 use crate::audit_disk::AuditDisk;

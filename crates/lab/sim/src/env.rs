@@ -5,7 +5,8 @@ use std::future::Future;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Entropy, Env};
+use keyward_env::{Entropy, Env};
+use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 
 use crate::rng::{RngStream, SimRng};
@@ -85,8 +86,29 @@ impl SimEnv {
     }
 }
 
-impl Env for SimEnv {
+impl keyward_raft::NodeEnv for SimEnv {
     type Runtime = SimRuntime;
+}
+
+impl Env for SimEnv {
+    fn spawn<F>(&self, future: F)
+    where
+        F: Future<Output = ()> + Send + 'static,
+    {
+        drop(SimRuntime::spawn(future));
+    }
+
+    fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+        SimRuntime::sleep(duration)
+    }
+
+    async fn timeout<F>(&self, duration: Duration, future: F) -> Option<F::Output>
+    where
+        F: Future + Send,
+        F::Output: Send,
+    {
+        SimRuntime::timeout(duration, future).await.ok()
+    }
 
     fn boot_now(&self) -> Duration {
         self.0.world.boot_now(self.0.clock)

@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::AsyncRuntime;
 use keyward_model::NodeId;
 use keyward_raft::wire::form::AppendRequest;
 use keyward_raft::{BasicNode, BoxFuture, Node, Transport, TransportError};
 use keyward_state::{DiskCounter, codec};
+use openraft_rt::AsyncRuntime;
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 

@@ -63,6 +63,7 @@ pub use node::{
     StartError,
 };
 pub use openraft::impls::BasicNode;
+pub use openraft_rt::AsyncRuntime;
 pub use recover::{
     StoresSummary, fetch_status, force_single_member, state_after_log, summarize_stores,
 };
@@ -73,5 +74,5 @@ pub use restore::{
 pub use rocks::RocksStore;
 pub use state_machine::APPLIED as POSITION_ROW;
 pub use state_machine::VisibleState;
-pub use types::LeaderId;
+pub use types::{LeaderId, NodeEnv};
 pub use witness::{Witness, Witnessed};

@@ -16,7 +16,7 @@ use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use keyward_env::Env;
+use crate::types::NodeEnv;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeyId, NodeId};
 use keyward_state::{Batch, Command, DiskCounter, Store, Table, codec};
@@ -69,7 +69,7 @@ const ENTRIES_IN_MEMORY_MAX: usize = 20_000;
 const APPEND_BYTES_MAX: usize = 64 * 1024;
 
 /// Keeps the first entries that fit into `bytes`, and at least one.
-fn limit_bytes<E: Env>(
+fn limit_bytes<E: NodeEnv>(
     entries: impl Iterator<Item = LogEntry<E>>,
     bytes: usize,
 ) -> Vec<LogEntry<E>> {
@@ -83,7 +83,7 @@ fn limit_bytes<E: Env>(
 }
 
 /// The part of the log that is in memory.
-struct LogCache<E: Env> {
+struct LogCache<E: NodeEnv> {
     /// The latest entries, without a gap up to the last one.
     entries: BTreeMap<u64, LogEntry<E>>,
     /// Whether earlier entries may be only on disk.
@@ -97,7 +97,7 @@ struct LogCache<E: Env> {
 }
 
 /// Returns the membership in an entry, if it has one.
-fn membership_of<E: Env>(entry: &LogEntry<E>) -> Option<StoredMembership> {
+fn membership_of<E: NodeEnv>(entry: &LogEntry<E>) -> Option<StoredMembership> {
     Some(StoredMembership::new(Some(entry.log_id), entry.get_membership()?))
 }
 
@@ -105,7 +105,7 @@ fn index_of(membership: &StoredMembership) -> Option<u64> {
     membership.log_id().as_ref().map(|id| id.index)
 }
 
-impl<E: Env> LogCache<E> {
+impl<E: NodeEnv> LogCache<E> {
     /// Drops the oldest entries from memory. It drops only entries that are on disk and applied,
     /// since those are never truncated.
     fn shrink(&mut self, written: u64, applied: u64) {
@@ -136,13 +136,13 @@ impl<E: Env> LogCache<E> {
 }
 
 /// Notifies the caller of a write when the write has finished.
-enum Completion<E: Env> {
+enum Completion<E: NodeEnv> {
     Append(IOFlushed<TypeConfig<E>>),
     Write(oneshot::Sender<io::Result<()>>),
 }
 
 /// A write that waits for the writer.
-struct LogWrite<E: Env> {
+struct LogWrite<E: NodeEnv> {
     batch: Batch,
     /// Index of the last entry in the batch.
     last: Option<u64>,
@@ -150,7 +150,7 @@ struct LogWrite<E: Env> {
 }
 
 /// The log of one node.
-pub struct LogStore<E: Env> {
+pub struct LogStore<E: NodeEnv> {
     me: NodeId,
     env: E,
     leases: Arc<LeaseManager>,
@@ -164,7 +164,7 @@ pub struct LogStore<E: Env> {
     writer: mpsc::Sender<LogWrite<E>>,
 }
 
-impl<E: Env> Clone for LogStore<E> {
+impl<E: NodeEnv> Clone for LogStore<E> {
     fn clone(&self) -> Self {
         Self {
             me: self.me,
@@ -188,7 +188,7 @@ fn corrupt(what: &str, error: impl std::fmt::Display) -> io::Error {
     io::Error::other(format!("the log store is damaged, {what}: {error}"))
 }
 
-impl<E: Env> LogStore<E> {
+impl<E: NodeEnv> LogStore<E> {
     /// Reads the log in `store` and starts its writer. `base` is the membership that the state
     /// machine has applied.
     ///
@@ -464,7 +464,7 @@ struct WriterProgress {
 
 /// Writes batches in order, with one sync for each group, and notifies the callers after the sync.
 /// Each group raises the counter of a verified disk.
-async fn write_in_groups<E: Env>(
+async fn write_in_groups<E: NodeEnv>(
     env: E,
     store: Arc<dyn Store>,
     mut writes: mpsc::Receiver<LogWrite<E>>,
@@ -506,7 +506,7 @@ async fn write_in_groups<E: Env>(
     }
 }
 
-impl<E: Env> RaftLogReader<TypeConfig<E>> for LogStore<E> {
+impl<E: NodeEnv> RaftLogReader<TypeConfig<E>> for LogStore<E> {
     async fn try_get_log_entries<RB>(&mut self, range: RB) -> io::Result<Vec<LogEntry<E>>>
     where
         RB: RangeBounds<u64> + Clone + Debug + OptionalSend,
@@ -573,7 +573,7 @@ impl<E: Env> RaftLogReader<TypeConfig<E>> for LogStore<E> {
     }
 }
 
-impl<E: Env> RaftLogStorage<TypeConfig<E>> for LogStore<E> {
+impl<E: NodeEnv> RaftLogStorage<TypeConfig<E>> for LogStore<E> {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> io::Result<LogState<TypeConfig<E>>> {
@@ -656,7 +656,7 @@ impl<E: Env> RaftLogStorage<TypeConfig<E>> for LogStore<E> {
     }
 }
 
-impl<E: Env> LogStore<E> {
+impl<E: NodeEnv> LogStore<E> {
     /// Informs the [`LeaseManager`] if `entry` is this node's own first entry of a term, which
     /// means that this node has won the election. The author of the entry before it is the last
     /// leader (rule 6).

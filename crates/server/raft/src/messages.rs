@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
+use crate::types::NodeEnv;
 pub use keyward_env::BoxFuture;
-use keyward_env::Env;
 use keyward_model::{NodeId, PeerAction};
 use keyward_state::{DiskCounter, Envelope, Outcome, codec};
 use openraft::impls::BasicNode;
@@ -19,7 +19,7 @@ use crate::wire;
 /// A request to another node. Requests are encoded by position: new variants go at the end.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
-pub enum PeerRequest<E: Env> {
+pub enum PeerRequest<E: NodeEnv> {
     /// Log entries, or a heartbeat.
     Append {
         /// openraft's request.
@@ -146,7 +146,7 @@ pub enum PeerRequest<E: Env> {
     },
 }
 
-impl<E: Env> PeerRequest<E> {
+impl<E: NodeEnv> PeerRequest<E> {
     /// Returns the action that the sender must be authorized for. Returns `None` for a message to
     /// the service layer, which authorizes the sender itself.
     pub(crate) const fn action(&self) -> Option<PeerAction> {
@@ -210,7 +210,7 @@ pub struct Grant {
 /// The response to a [`PeerRequest`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(bound = "")]
-pub enum PeerResponse<E: Env> {
+pub enum PeerResponse<E: NodeEnv> {
     /// Response to `Append`.
     Append {
         /// openraft's response.

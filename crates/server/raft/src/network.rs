@@ -13,8 +13,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
+use crate::types::NodeEnv;
 use keyward_env::sabotage::{Bug, on};
-use keyward_env::{AsyncRuntime, Env, Select2};
 use keyward_model::NodeId;
 use keyward_state::{DiskCounter, codec};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
@@ -26,6 +26,7 @@ use openraft::raft::{
 };
 use openraft::type_config::alias::SnapshotOf;
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory, RaftNetworkV2};
+use openraft_rt::{AsyncRuntime, Select2};
 use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
@@ -55,7 +56,7 @@ const PATIENCE_MAX: u32 = 4;
 pub(crate) type RoundTrips = Arc<Mutex<BTreeMap<NodeId, Duration>>>;
 
 /// Creates a [`PeerClient`] for each target node.
-pub(crate) struct NetworkFactory<E: Env> {
+pub(crate) struct NetworkFactory<E: NodeEnv> {
     pub(crate) env: E,
     pub(crate) leases: Arc<LeaseManager>,
     pub(crate) disks: Arc<DiskVerifier>,
@@ -65,7 +66,7 @@ pub(crate) struct NetworkFactory<E: Env> {
     pub(crate) round_trips: RoundTrips,
 }
 
-impl<E: Env> RaftNetworkFactory<TypeConfig<E>> for NetworkFactory<E> {
+impl<E: NodeEnv> RaftNetworkFactory<TypeConfig<E>> for NetworkFactory<E> {
     type Network = PeerClient<E>;
 
     async fn new_client(&mut self, target: NodeId, node: &BasicNode) -> PeerClient<E> {
@@ -84,7 +85,7 @@ impl<E: Env> RaftNetworkFactory<TypeConfig<E>> for NetworkFactory<E> {
 }
 
 /// Sends openraft's messages to one node.
-pub(crate) struct PeerClient<E: Env> {
+pub(crate) struct PeerClient<E: NodeEnv> {
     env: E,
     leases: Arc<LeaseManager>,
     disks: Arc<DiskVerifier>,
@@ -108,7 +109,7 @@ fn transport_error<C: openraft::RaftTypeConfig>(error: TransportError) -> RPCErr
     }
 }
 
-fn decode_response<E: Env>(body: &[u8]) -> Result<PeerResponse<E>, RPCError<TypeConfig<E>>> {
+fn decode_response<E: NodeEnv>(body: &[u8]) -> Result<PeerResponse<E>, RPCError<TypeConfig<E>>> {
     match codec::decode(body).map_err(network_error)? {
         PeerResponse::Failed(reason) => Err(network_error(reason)),
         response => Ok(response),
@@ -119,7 +120,7 @@ fn network_error<C: openraft::RaftTypeConfig>(error: impl ToString) -> RPCError<
     RPCError::Network(NetworkError::new(&AnyError::error(error)))
 }
 
-impl<E: Env> PeerClient<E> {
+impl<E: NodeEnv> PeerClient<E> {
     async fn call(
         &self,
         request: &PeerRequest<E>,
@@ -161,7 +162,7 @@ impl<E: Env> PeerClient<E> {
     }
 }
 
-impl<E: Env> PeerClient<E> {
+impl<E: NodeEnv> PeerClient<E> {
     /// Implements [`Bug::PipelinedAppends`]: the next append does not wait for this response.
     /// Whenever the response arrives, it counts for the last append sent.
     async fn call_pipelined(
@@ -221,7 +222,7 @@ fn unexpected_response<C: openraft::RaftTypeConfig>() -> RPCError<C> {
     network_error("response type does not match the request")
 }
 
-impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
+impl<E: NodeEnv> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
     type SnapshotData = SnapshotData;
 
     async fn append_entries(
@@ -329,7 +330,7 @@ impl<E: Env> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
     }
 }
 
-impl<E: Env> PeerClient<E> {
+impl<E: NodeEnv> PeerClient<E> {
     async fn send_snapshot(
         &self,
         vote: Vote,

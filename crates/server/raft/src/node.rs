@@ -24,9 +24,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
+use crate::types::NodeEnv;
 use futures_util::future::Either;
 use keyward_env::sabotage::{Bug, on};
-use keyward_env::{Env, LocalBoxFuture, RealEnv};
+use keyward_env::{LocalBoxFuture, RealEnv};
 use keyward_model::{KeyId, NodeId, PeerAction, PeerRole, Timestamp};
 use keyward_state::{
     Batch, Command, DiskCounter, Envelope, Install, Outcome, State, Store, Table, Timers, codec,
@@ -102,7 +103,7 @@ pub trait AppHandler: Send + Sync + 'static {
 }
 
 /// A running node.
-pub struct Node<E: Env> {
+pub struct Node<E: NodeEnv> {
     config: NodeConfig,
     env: E,
     raft: Opaque<Raft<TypeConfig<E>, StateMachine<E>>>,
@@ -170,7 +171,7 @@ impl Node<RealEnv> {
     }
 }
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Starts a node on its two stores. It takes part in consensus once it has been added to a
     /// Region or has initialized one.
     pub async fn start(
@@ -831,7 +832,7 @@ impl<E: Env> Node<E> {
     }
 }
 
-fn random_u64<E: Env>(env: &E) -> u64 {
+fn random_u64<E: NodeEnv>(env: &E) -> u64 {
     let mut bytes = [0; 8];
     env.entropy().fill(&mut bytes);
     u64::from_le_bytes(bytes)

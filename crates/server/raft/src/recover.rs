@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::time::Duration;
 
-use keyward_env::Env;
+use crate::types::NodeEnv;
 use keyward_model::{NodeId, Timestamp};
 use keyward_state::{Batch, State, Store, Table, apply, codec};
 use openraft::entry::RaftEntry;
@@ -69,13 +69,13 @@ impl Recovery {
 
 /// Returns the state of a stopped node after the last entry of its log. The stored state alone can
 /// lack acknowledged changes after a power cut. Changes neither store.
-pub fn state_after_log<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Result<State> {
+pub fn state_after_log<E: NodeEnv>(log: &dyn Store, state: &dyn Store) -> io::Result<State> {
     let (mut state, _) = state_machine::load(state)?;
     apply_log::<E>(log, &mut state)?;
     Ok(state)
 }
 
-fn apply_log<E: Env>(log: &dyn Store, state: &mut State) -> io::Result<()> {
+fn apply_log<E: NodeEnv>(log: &dyn Store, state: &mut State) -> io::Result<()> {
     log.scan(Table::Log, &mut |_, bytes| {
         let entry: LogEntry<E> = wire::decode(bytes).map_err(io::Error::other)?;
         if entry.log_id.index == state.applied + 1 {
@@ -89,7 +89,10 @@ fn apply_log<E: Env>(log: &dyn Store, state: &mut State) -> io::Result<()> {
 }
 
 /// Summarizes the two stores of a stopped node.
-pub fn summarize_stores<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Result<StoresSummary> {
+pub fn summarize_stores<E: NodeEnv>(
+    log: &dyn Store,
+    state: &dyn Store,
+) -> io::Result<StoresSummary> {
     let (mut loaded, (applied, stored)) = state_machine::load(state)?;
     apply_log::<E>(log, &mut loaded)?;
     let mut membership: Membership = stored.membership().clone();
@@ -125,7 +128,7 @@ pub fn summarize_stores<E: Env>(log: &dyn Store, state: &dyn Store) -> io::Resul
 
 /// Makes `me` the only member, in one write. All entries in the node's log take effect, even those
 /// that may not have been committed. A suspension of the node ends.
-pub fn force_single_member<E: Env>(
+pub fn force_single_member<E: NodeEnv>(
     log: &dyn Store,
     summary: &StoresSummary,
     me: NodeId,
@@ -157,7 +160,7 @@ pub fn force_single_member<E: Env>(
 }
 
 /// Requests the status of a node, for a caller that runs no node itself.
-pub async fn fetch_status<E: Env>(
+pub async fn fetch_status<E: NodeEnv>(
     transport: &dyn Transport,
     node: NodeId,
     address: &str,

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
-use keyward_env::Env;
+use crate::types::NodeEnv;
 use keyward_model::NodeId;
 use keyward_state::{Batch, Envelope, Store, StoreSnapshot, Table, codec};
 use openraft::impls::{BasicNode, EntryPayload};
@@ -90,7 +90,10 @@ pub type StoppedStoreVisitor<'a> =
 ///
 /// # Errors
 /// Fails if a store cannot be read, or if `visit` fails.
-pub fn read_stopped_stores<E: Env>(data: &Path, visit: StoppedStoreVisitor<'_>) -> io::Result<()> {
+pub fn read_stopped_stores<E: NodeEnv>(
+    data: &Path,
+    visit: StoppedStoreVisitor<'_>,
+) -> io::Result<()> {
     let mut applied = 0;
     let state = data.join("state");
     read_closed_store(&state, &[Table::Meta], &mut |rows| {
@@ -112,7 +115,7 @@ pub fn read_stopped_stores<E: Env>(data: &Path, visit: StoppedStoreVisitor<'_>) 
     read_closed_store(&state, &Table::STATE, &mut |rows| visit(rows, &unapplied))
 }
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Reads this node's rows as they are at one moment, on a thread for blocking work. `read` also
     /// gets the rows' position in the log. Deleted keys are not purged from this node's disk before
     /// `read` returns, so `read` must not wait for anything but a local disk.

@@ -5,9 +5,9 @@ use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::types::NodeEnv;
 use arc_swap::ArcSwap;
 use futures_util::{Stream, StreamExt};
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_state::{Batch, Change, Checkpoint, State, Store, Table};
 use openraft::OptionalSend;
@@ -70,7 +70,7 @@ impl StateMachineProgress {
     }
 
     /// Makes a checkpoint. The caller must hold `apply_lock`.
-    async fn create_checkpoint<E: Env>(
+    async fn create_checkpoint<E: NodeEnv>(
         &self,
         env: &E,
         store: &Arc<dyn Store>,
@@ -84,7 +84,7 @@ impl StateMachineProgress {
 
     /// Purges deleted rows from the files of `tables`. Then it replaces the latest checkpoint,
     /// which still contains the old files.
-    pub(crate) async fn purge<E: Env>(
+    pub(crate) async fn purge<E: NodeEnv>(
         &self,
         env: &E,
         store: &Arc<dyn Store>,
@@ -106,7 +106,7 @@ impl StateMachineProgress {
     /// Records that the first `number` deleted keys are purged from this node's disks. `installs`
     /// is the number of installed snapshots when the purge began. If another snapshot was installed
     /// since, this records nothing, because the files of that snapshot may contain deleted keys.
-    pub(crate) async fn note_purged<E: Env>(
+    pub(crate) async fn note_purged<E: NodeEnv>(
         &self,
         log: &LogStore<E>,
         number: u64,
@@ -132,7 +132,7 @@ pub(crate) fn load(store: &dyn Store) -> io::Result<(State, Position)> {
 }
 
 /// The state machine of one node.
-pub(crate) struct StateMachine<E: Env> {
+pub(crate) struct StateMachine<E: NodeEnv> {
     env: E,
     store: Arc<dyn Store>,
     leases: Arc<LeaseManager>,
@@ -141,7 +141,7 @@ pub(crate) struct StateMachine<E: Env> {
     progress: Arc<StateMachineProgress>,
 }
 
-impl<E: Env> StateMachine<E> {
+impl<E: NodeEnv> StateMachine<E> {
     pub(crate) fn new(
         env: E,
         store: Arc<dyn Store>,
@@ -233,7 +233,7 @@ impl<E: Env> StateMachine<E> {
     }
 }
 
-impl<E: Env> RaftStateMachine<TypeConfig<E>> for StateMachine<E> {
+impl<E: NodeEnv> RaftStateMachine<TypeConfig<E>> for StateMachine<E> {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = CheckpointBuilder;
 
@@ -311,7 +311,7 @@ impl<E: Env> RaftStateMachine<TypeConfig<E>> for StateMachine<E> {
     }
 }
 
-fn snapshot<E: Env>(
+fn snapshot<E: NodeEnv>(
     (checkpoint, (last_log_id, last_membership)): PositionedCheckpoint,
 ) -> SnapshotOf<TypeConfig<E>, SnapshotData> {
     openraft::Snapshot {
@@ -325,7 +325,7 @@ pub(crate) struct CheckpointBuilder {
     snapshot: Option<io::Result<PositionedCheckpoint>>,
 }
 
-impl<E: Env> RaftSnapshotBuilder<TypeConfig<E>> for CheckpointBuilder {
+impl<E: NodeEnv> RaftSnapshotBuilder<TypeConfig<E>> for CheckpointBuilder {
     type SnapshotData = SnapshotData;
 
     async fn build_snapshot(&mut self) -> io::Result<SnapshotOf<TypeConfig<E>, SnapshotData>> {

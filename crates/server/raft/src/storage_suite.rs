@@ -4,8 +4,9 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::types::NodeEnv;
 use futures_util::Stream;
-use keyward_env::{Env, RealEnv};
+use keyward_env::RealEnv;
 use keyward_state::{Store, Table, Timers};
 use openraft::storage::{EntryResponder, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
@@ -23,9 +24,9 @@ use crate::types::{SnapshotData, TypeConfig};
 type Types = TypeConfig<RealEnv>;
 
 /// The suite hands one node's snapshot to another. This copies its files first, as the network does.
-struct Receiver<E: Env>(StateMachine<E>, Arc<dyn Store>);
+struct Receiver<E: NodeEnv>(StateMachine<E>, Arc<dyn Store>);
 
-impl<E: Env> RaftStateMachine<TypeConfig<E>> for Receiver<E> {
+impl<E: NodeEnv> RaftStateMachine<TypeConfig<E>> for Receiver<E> {
     type SnapshotData = SnapshotData;
     type SnapshotBuilder = CheckpointBuilder;
 

@@ -66,7 +66,7 @@ impl fmt::Display for Proposal {
 #[derive(Clone, Debug)]
 pub struct Applied(pub Option<Outcome>);
 
-impl<E: Env> openraft::RaftTypeConfig for TypeConfig<E> {
+impl<E: NodeEnv> openraft::RaftTypeConfig for TypeConfig<E> {
     type D = Proposal;
     type R = Applied;
     type NodeId = NodeId;
@@ -102,4 +102,14 @@ pub enum SnapshotData {
     Local(Arc<dyn Checkpoint>),
     /// A snapshot that was received from a leader. It can be taken out of the option once.
     Received(Arc<Mutex<Option<Box<dyn Install>>>>),
+}
+
+/// An environment that can run a node. The trait is here, so that clients need no crate of openraft.
+pub trait NodeEnv: Env {
+    /// The runtime on which openraft runs.
+    type Runtime: openraft_rt::AsyncRuntime;
+}
+
+impl NodeEnv for keyward_env::RealEnv {
+    type Runtime = openraft_rt_tokio::TokioRuntime;
 }

@@ -6,7 +6,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_model::NodeId;
 use keyward_state::Envelope;
 use keyward_state::codec::{self, CodecError};
@@ -18,7 +17,9 @@ use openraft::raft::{
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::types::{LeaderId, LogId, Membership, Proposal, StoredMembership, TypeConfig, Vote};
+use crate::types::{
+    LeaderId, LogId, Membership, NodeEnv, Proposal, StoredMembership, TypeConfig, Vote,
+};
 
 /// A type that is stored and sent in a form of Keyward's own.
 pub trait Wire: Sized {
@@ -141,7 +142,7 @@ pub mod form {
 /// Implements [`Wire`] for a struct whose form has the same fields.
 macro_rules! same_fields {
     ($(impl$(<$env:ident>)? for $type:ty as $form:ident { $($field:ident),+ })+) => {$(
-        impl$(<$env: Env>)? Wire for $type {
+        impl$(<$env: NodeEnv>)? Wire for $type {
             type Form = form::$form;
 
             fn to_form(&self) -> Self::Form {
@@ -281,12 +282,12 @@ pub(crate) struct AppendRange {
 }
 
 impl AppendRange {
-    pub(crate) fn of<E: Env>(rpc: &AppendEntriesRequest<TypeConfig<E>>) -> Self {
+    pub(crate) fn of<E: NodeEnv>(rpc: &AppendEntriesRequest<TypeConfig<E>>) -> Self {
         let last = rpc.entries.last().map(|entry| entry.log_id);
         Self { previous: rpc.prev_log_id, last: last.or(rpc.prev_log_id) }
     }
 
-    pub(crate) fn response<E: Env>(
+    pub(crate) fn response<E: NodeEnv>(
         self,
         result: &AppendResult<TypeConfig<E>>,
     ) -> form::AppendResponse {
@@ -299,7 +300,7 @@ impl AppendRange {
     }
 
     /// Fails if the response does not fit the append.
-    pub(crate) fn result<E: Env>(
+    pub(crate) fn result<E: NodeEnv>(
         self,
         response: form::AppendResponse,
     ) -> Result<AppendResult<TypeConfig<E>>, String> {
@@ -320,7 +321,7 @@ impl AppendRange {
     }
 }
 
-impl<E: Env> Wire for VoteRequest<TypeConfig<E>> {
+impl<E: NodeEnv> Wire for VoteRequest<TypeConfig<E>> {
     type Form = form::VoteRequest;
 
     fn to_form(&self) -> Self::Form {
@@ -342,7 +343,7 @@ impl<E: Env> Wire for VoteRequest<TypeConfig<E>> {
     }
 }
 
-impl<E: Env> Wire for TransferLeaderRequest<TypeConfig<E>> {
+impl<E: NodeEnv> Wire for TransferLeaderRequest<TypeConfig<E>> {
     type Form = form::TransferRequest;
 
     fn to_form(&self) -> Self::Form {
@@ -359,7 +360,7 @@ impl<E: Env> Wire for TransferLeaderRequest<TypeConfig<E>> {
     }
 }
 
-impl<E: Env> Wire for SnapshotResponse<TypeConfig<E>> {
+impl<E: NodeEnv> Wire for SnapshotResponse<TypeConfig<E>> {
     type Form = form::Vote;
 
     fn to_form(&self) -> Self::Form {

@@ -7,9 +7,9 @@ use std::ops::Deref;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::limits::CALL_TIMEOUT_DEFAULT;
 use keyward_model::{ErrorCode, KmsError, Region};
+use keyward_raft::NodeEnv;
 use keyward_state::{PeerRegion, codec};
 use serde::{Deserialize, Serialize};
 use zeroize::Zeroizing;
@@ -147,7 +147,7 @@ impl Drop for InFlight<'_> {
 /// # Errors
 /// No node responded, or too many requests are in flight. All errors are retryable.
 pub async fn forward(
-    env: &impl Env,
+    env: &impl NodeEnv,
     links: &Links,
     transport: &dyn RegionTransport,
     node: u64,

@@ -22,7 +22,7 @@ use hyper_util::rt::TokioIo;
 use keyward_audit::{RealFiles, Trail, TrailConfig};
 use keyward_authority::{Authority, Issuer, signing_request};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
-use keyward_env::{AsyncRuntime, Env, OsEntropy, RealEnv};
+use keyward_env::{Env, OsEntropy, RealEnv};
 use keyward_hsm::{ARENA_BYTES_MIN, ArenaConfig, Hsm, HsmConfig, MemoryRoot, RootProvider};
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_proto::v1;
@@ -483,7 +483,7 @@ async fn begin_call() -> (Vec<u8>, DuplexStream, impl Future<Output = Result<(),
     let connector = service_fn(move |_| {
         future::ready(near.take().ok_or_else(|| io::Error::other("the connection has ended")))
     });
-    let call = <RealEnv as Env>::Runtime::spawn(async move {
+    let call = RealEnv.start(async move {
         let endpoint = Endpoint::from_static("http://127.0.0.1");
         let channel = endpoint.connect_with_connector(connector).await.unwrap();
         let request =

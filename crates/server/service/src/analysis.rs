@@ -20,20 +20,20 @@ mod web_identities;
 
 use std::sync::Arc;
 
-use keyward_env::Env;
+use keyward_raft::NodeEnv;
 
 use crate::host::Host;
 use crate::searches::Searches;
 use crate::usage::Usage;
 
 /// The analyses of one node.
-pub(crate) struct Analyses<E: Env> {
+pub(crate) struct Analyses<E: NodeEnv> {
     host: Arc<Host<E>>,
     searches: Arc<Searches<E>>,
     usage: Arc<Usage<E>>,
 }
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) fn new(
         host: &Arc<Host<E>>,
         searches: &Arc<Searches<E>>,

@@ -11,14 +11,14 @@ pub(crate) mod renewal;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
-use keyward_env::Env;
+use keyward_raft::NodeEnv;
 use parking_lot::Mutex;
 
 use crate::host::Host;
 use node_certificate::NodeCredentials;
 
 /// The certificate authority on one node.
-pub struct Certificates<E: Env> {
+pub struct Certificates<E: NodeEnv> {
     host: Arc<Host<E>>,
     /// This node's certificate.
     credentials: OnceLock<Arc<dyn NodeCredentials>>,
@@ -27,7 +27,7 @@ pub struct Certificates<E: Env> {
     ca_file: Mutex<ca_file::CaFileCheck>,
 }
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

@@ -26,8 +26,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use keyward_authority::Authority;
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Initialization, Purpose, RegionVersion, Timers};
 
 use crate::access::call::OperatorCall;
@@ -38,7 +38,7 @@ use crate::links::RegionLinks;
 use roots::RootStore;
 
 /// The cluster, as one node operates it.
-pub struct Cluster<E: Env> {
+pub struct Cluster<E: NodeEnv> {
     host: Arc<Host<E>>,
     certificates: Arc<Certificates<E>>,
     links: Arc<RegionLinks<E>>,
@@ -60,7 +60,7 @@ pub struct Cluster<E: Env> {
     started: Timestamp,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     pub(crate) fn new(
         host: &Arc<Host<E>>,
         certificates: &Arc<Certificates<E>>,

@@ -6,9 +6,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyward_api::{KeyName, Operation};
-use keyward_env::Env;
 use keyward_model::limits::{FAULT_DELAY_MS_MAX, FAULT_RULE_SECONDS_MAX};
 use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, FaultEffect, FaultRule, RegionVersion, State};
 use parking_lot::Mutex;
 
@@ -90,13 +90,13 @@ impl Tally {
 }
 
 /// The fault rules on one node.
-pub struct Faults<E: Env> {
+pub struct Faults<E: NodeEnv> {
     host: Arc<Host<E>>,
     is_allowed: AtomicBool,
     tallies: Mutex<BTreeMap<String, Tally>>,
 }
 
-impl<E: Env> Faults<E> {
+impl<E: NodeEnv> Faults<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Self {
         Self {
             host: Arc::clone(host),

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     Command, Conflicts, Destruction, HistoryId, HistoryStart, PeerRegion, RegionVersion,
 };
@@ -37,7 +37,7 @@ pub struct HistoryReport {
     pub unmerged_snapshots: Vec<String>,
 }
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Describes the Region's history.
     pub async fn describe_history(&self, call: OperatorCall) -> Result<HistoryReport, KmsError> {
         let (state, now) = (call.state, self.host.node.region_now());

@@ -8,9 +8,10 @@ use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keyward_audit::{Pair, Value};
-use keyward_env::{Entropy, Env};
+use keyward_env::Entropy;
 use keyward_hsm::Hsm;
 use keyward_model::{DomainKeyId, ErrorCode, KeyId, KmsError, NodeId, Timestamp, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_raft::{Node, ProposeError};
 use keyward_state::{
     CallAttempt, Command, CommandId, Envelope, RegionVersion, Reply, State, codec,
@@ -48,7 +49,7 @@ fn no_change() -> KmsError {
 }
 
 /// What the parts of the service share.
-pub(crate) struct Host<E: Env> {
+pub(crate) struct Host<E: NodeEnv> {
     pub(crate) node: Arc<Node<E>>,
     pub(crate) hsm: Arc<Hsm>,
     pub(crate) emulation: crate::emulation::EmulationSlot,
@@ -61,7 +62,7 @@ pub(crate) struct Host<E: Env> {
     pub(crate) leader: Weak<dyn LeaderCommands>,
 }
 
-impl<E: Env> Host<E> {
+impl<E: NodeEnv> Host<E> {
     pub(crate) fn env(&self) -> &E {
         self.node.env()
     }

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::RootHealth;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 
 use crate::kms::Kms;
 use crate::peer::PeerMessageHandler;
@@ -28,7 +28,7 @@ const TRANSFER_TIMEOUT: Duration = Duration::from_millis(1500);
 /// node that starts cannot connect to the leader.
 const LEADER_DRAIN_TIMEOUT: Duration = Duration::from_secs(1);
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Connects the service to its node, and starts its background tasks.
     pub fn start(self: &Arc<Self>) {
         // Before other nodes can ask for the uses.

@@ -26,8 +26,8 @@ pub(crate) mod web_tokens;
 
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_state::State;
 
 use crate::access::call::Caller;
@@ -38,7 +38,7 @@ use limits::ActionLimits;
 use resource_policies::ResourcePolicies;
 
 /// Identities and sessions on one node.
-pub struct Identities<E: Env> {
+pub struct Identities<E: NodeEnv> {
     host: Arc<Host<E>>,
     certificates: Arc<Certificates<E>>,
     access_keys: AccessKeys,
@@ -49,7 +49,7 @@ pub struct Identities<E: Env> {
     unrestricted_service_log: keyward_env::LogLimit,
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     pub(crate) fn new(host: &Arc<Host<E>>, certificates: &Arc<Certificates<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

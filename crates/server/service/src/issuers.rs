@@ -16,9 +16,9 @@ use std::collections::BTreeMap;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_oidc::KeySet;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Entity, IssuerKeys, KeySource, State};
 use parking_lot::Mutex;
 
@@ -42,7 +42,7 @@ const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 type SharedSlot = Arc<Mutex<Slot>>;
 
 /// The keys of issuers, on one node.
-pub struct Issuers<E: Env> {
+pub struct Issuers<E: NodeEnv> {
     host: Arc<Host<E>>,
     client: OnceLock<Arc<dyn IssuerClient>>,
     slots: Mutex<BTreeMap<KeySource, SharedSlot>>,
@@ -56,7 +56,7 @@ fn unavailable(provider: &Entity, why: &str) -> KmsError {
     KmsError::new(ErrorCode::IDPCommunicationErrorException, message)
 }
 
-impl<E: Env> Issuers<E> {
+impl<E: NodeEnv> Issuers<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

@@ -29,9 +29,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use keyward_env::Env;
 use keyward_key_store::{Connector, Fault, StoreError};
 use keyward_model::{ConnectionErrorCode, ConnectionState, CustomKeyStoreId};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStore, State};
 use parking_lot::Mutex;
 
@@ -46,7 +46,7 @@ const CHECKS_MAX: usize = 64;
 const CHECKS_PER_ACCOUNT_MAX: usize = 4;
 
 /// The custom key stores, on one node.
-pub struct KeyStores<E: Env> {
+pub struct KeyStores<E: NodeEnv> {
     host: Arc<Host<E>>,
     connector: OnceLock<Arc<dyn Connector>>,
     slots: ArcSwap<BTreeMap<CustomKeyStoreId, Arc<Slot>>>,
@@ -55,7 +55,7 @@ pub struct KeyStores<E: Env> {
     checks: Pool,
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

@@ -27,8 +27,8 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicU64;
 
 use keyward_api::{Plane, check_state, check_usage};
-use keyward_env::Env;
 use keyward_model::{KeyState, KmsError};
+use keyward_raft::NodeEnv;
 
 use crate::compute::Compute;
 use crate::host::Host;
@@ -42,7 +42,7 @@ use last_uses::KeyUses;
 use multi_region::withdraws_offer;
 
 /// The keys on one node.
-pub(crate) struct Keys<E: Env> {
+pub(crate) struct Keys<E: NodeEnv> {
     host: Arc<Host<E>>,
     key_stores: Arc<KeyStores<E>>,
     links: Arc<RegionLinks<E>>,
@@ -55,7 +55,7 @@ pub(crate) struct Keys<E: Env> {
     witness: parking_lot::Mutex<Witness>,
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) fn new(
         host: &Arc<Host<E>>,
         key_stores: &Arc<KeyStores<E>>,

@@ -3,9 +3,9 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 
-use keyward_env::Env;
 use keyward_hsm::Hsm;
 use keyward_raft::Node;
+use keyward_raft::NodeEnv;
 
 use crate::analysis::Analyses;
 use crate::audit::Audit;
@@ -32,7 +32,7 @@ use crate::usage::Usage;
 
 /// The key service of one node.
 #[allow(missing_docs)]
-pub struct Kms<E: Env> {
+pub struct Kms<E: NodeEnv> {
     pub(crate) host: Arc<Host<E>>,
     pub(crate) keys: Arc<Keys<E>>,
     pub identities: Arc<Identities<E>>,
@@ -63,7 +63,7 @@ pub struct Kms<E: Env> {
 /// Returns the node's present settings, as TOML.
 type Settings = Box<dyn Fn() -> String + Send + Sync>;
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Says where [`Self::settings`] come from. Only the first call counts.
     pub fn set_settings(&self, settings: Settings) {
         self.settings.get_or_init(|| settings);

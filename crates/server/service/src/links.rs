@@ -17,8 +17,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, Region};
+use keyward_raft::NodeEnv;
 use keyward_regions::{LinkStatus, Links, LocalRegion, RegionTransport, pull};
 use keyward_state::{Command, DeletionSecret, State};
 use parking_lot::Mutex;
@@ -53,7 +53,7 @@ const AUTHORITY_REPLACED_AFTER: Duration = Duration::from_secs(10);
 const ENDPOINTS_MAX: usize = 32;
 
 /// A node's links with other Regions.
-pub struct RegionLinks<E: Env> {
+pub struct RegionLinks<E: NodeEnv> {
     host: Arc<Host<E>>,
     certificates: Arc<Certificates<E>>,
     quotas: Arc<Quotas<E>>,
@@ -151,7 +151,7 @@ pub enum Decision {
     Separate,
 }
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     pub(crate) fn new(
         host: &Arc<Host<E>>,
         certificates: &Arc<Certificates<E>>,

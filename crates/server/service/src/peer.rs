@@ -3,8 +3,8 @@
 use std::sync::Weak;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, PeerRole};
+use keyward_raft::NodeEnv;
 use keyward_raft::{AppHandler, BoxFuture};
 use keyward_state::codec;
 
@@ -13,7 +13,7 @@ use crate::kms::Kms;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand, LeaderResponse};
 use crate::searches::Searcher;
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     async fn handle_peer_request(
         &self,
         (from, role): (NodeId, PeerRole),
@@ -160,9 +160,9 @@ impl<E: Env> Kms<E> {
 /// Handles the requests of other nodes. The service holds the node, and the node holds this
 /// handler. So the reference to the service is weak: otherwise neither would ever be dropped, and
 /// keys would stay in memory.
-pub(crate) struct PeerMessageHandler<E: Env>(pub(crate) Weak<Kms<E>>);
+pub(crate) struct PeerMessageHandler<E: NodeEnv>(pub(crate) Weak<Kms<E>>);
 
-impl<E: Env> AppHandler for PeerMessageHandler<E> {
+impl<E: NodeEnv> AppHandler for PeerMessageHandler<E> {
     fn handle(
         &self,
         from: NodeId,
@@ -179,7 +179,7 @@ impl<E: Env> AppHandler for PeerMessageHandler<E> {
     }
 }
 
-impl<E: Env> LeaderCommands for Kms<E> {
+impl<E: NodeEnv> LeaderCommands for Kms<E> {
     fn execute(
         &self,
         command: LeaderCommand,

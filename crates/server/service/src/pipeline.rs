@@ -24,10 +24,10 @@ use std::sync::Arc;
 use std::task::{Poll, ready};
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::CALL_TIMEOUT_MAX;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Receipt, RegionVersion, State};
 
 use crate::access::authenticate::{Identity, authenticate};
@@ -64,7 +64,7 @@ pub(crate) struct Properties<'a> {
 }
 
 /// One attempt to serve an authenticated call, on a state that does not change meanwhile.
-pub(crate) struct Attempt<'a, E: Env> {
+pub(crate) struct Attempt<'a, E: NodeEnv> {
     pub(crate) kms: &'a Kms<E>,
     pub(crate) state: &'a Arc<State>,
     /// `None` if the Region stores no credential of the caller.
@@ -81,7 +81,7 @@ pub(crate) struct Attempt<'a, E: Env> {
     invocation: Option<&'a Arc<Invocation>>,
 }
 
-impl<'a, E: Env> Attempt<'a, E> {
+impl<'a, E: NodeEnv> Attempt<'a, E> {
     /// Returns the receipt of an earlier attempt of the client that has made the change.
     fn receipt(&self) -> Option<&'a Receipt> {
         self.invocation?.receipt.as_deref()
@@ -97,7 +97,7 @@ impl<'a, E: Env> Attempt<'a, E> {
 }
 
 /// A kind of call. No method has a default.
-pub(crate) trait Kind<E: Env>: Send + Sync {
+pub(crate) trait Kind<E: NodeEnv>: Send + Sync {
     /// What authorization has found out, for the handler.
     type Permit: Send + Sync;
     type Response: Send + Sync;
@@ -147,7 +147,7 @@ pub(crate) trait Kind<E: Env>: Send + Sync {
 }
 
 /// Serves a call. The numbers are the steps.
-pub(crate) fn run<E: Env, K: Kind<E>>(
+pub(crate) fn run<E: NodeEnv, K: Kind<E>>(
     kms: impl Deref<Target = Kms<E>> + Send + Sync,
     call: K,
 ) -> impl Future<Output = Result<K::Response, KmsError>> + Send {
@@ -187,7 +187,7 @@ pub(crate) fn run<E: Env, K: Kind<E>>(
     }
 }
 
-async fn under_lease<E: Env, K: Kind<E>>(
+async fn under_lease<E: NodeEnv, K: Kind<E>>(
     kms: &Kms<E>,
     call: &K,
     progress: &Progress,
@@ -324,7 +324,7 @@ fn identify<'a>(
 }
 
 /// Ends a call at its deadline. Most calls complete without waiting, and need no timer.
-fn within_deadline<'a, E: Env, T>(
+fn within_deadline<'a, E: NodeEnv, T>(
     kms: &'a Kms<E>,
     Properties { name, changes, timeout, .. }: Properties<'_>,
     mut call: Pin<&'a mut (impl Future<Output = Result<T, KmsError>> + Send)>,
@@ -349,7 +349,7 @@ fn within_deadline<'a, E: Env, T>(
     })
 }
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Rejects a caller that cannot be authenticated, before the API reads the request. Returns
     /// `Ok` if this node has no lease and cannot decide that now. The caller is authenticated again
     /// when the call is served.

@@ -4,8 +4,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use futures_util::FutureExt;
-use keyward_env::Env;
 use keyward_hsm::{HsmError, RootHealth};
+use keyward_raft::NodeEnv;
 use keyward_raft::NotServing;
 use parking_lot::Mutex;
 
@@ -55,7 +55,7 @@ pub enum NotReady {
 #[derive(Default)]
 pub(crate) struct PassedChecks(Mutex<[Option<Duration>; 2]>);
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Serves a health check. It counts for [`Self::is_watched`].
     pub async fn check_ready(&self) -> Result<(), NotReady> {
         self.readiness().await?;

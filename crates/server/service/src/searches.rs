@@ -4,8 +4,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 
 use crate::access::authorize::Requester;
 use crate::compute::queues::{Pool, Turn};
@@ -30,13 +30,13 @@ impl Searcher {
 }
 
 /// The searches of one node.
-pub(crate) struct Searches<E: Env> {
+pub(crate) struct Searches<E: NodeEnv> {
     host: Arc<Host<E>>,
     of_operators: Pool<Searcher>,
     of_accounts: Pool<Searcher>,
 }
 
-impl<E: Env> Searches<E> {
+impl<E: NodeEnv> Searches<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

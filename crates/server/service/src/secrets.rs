@@ -7,8 +7,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     Command, DeletionSecret, NewSecrets, RegionKey, RegionVersion, ReplacementProgress,
     ReplacementStep, SecretReplacement, SecretsCommand, State,
@@ -26,7 +26,7 @@ const MEMBER_TIMEOUT: Duration = Duration::from_secs(2);
 const ASK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The replacement of secrets on one node.
-pub struct Secrets<E: Env> {
+pub struct Secrets<E: NodeEnv> {
     host: Arc<Host<E>>,
     certificates: Arc<Certificates<E>>,
     links: Arc<RegionLinks<E>>,
@@ -41,7 +41,7 @@ pub struct AwaitedSnapshot {
     recovery_key: Vec<u8>,
 }
 
-impl<E: Env> Secrets<E> {
+impl<E: NodeEnv> Secrets<E> {
     pub(crate) fn new(
         host: &Arc<Host<E>>,
         certificates: &Arc<Certificates<E>>,

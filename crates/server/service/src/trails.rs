@@ -8,8 +8,8 @@ mod removal;
 
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_model::Timestamp;
+use keyward_raft::NodeEnv;
 use parking_lot::Mutex;
 
 use crate::host::Host;
@@ -18,7 +18,7 @@ use commits::ChainProgress;
 use events::RecordedChanges;
 
 /// The audit trails, as one node sees them.
-pub struct Trails<E: Env> {
+pub struct Trails<E: NodeEnv> {
     host: Arc<Host<E>>,
     searches: Arc<Searches<E>>,
     /// The unfinished verification of each account. It names files and hashes, so auditors do not get it.
@@ -31,7 +31,7 @@ pub struct Trails<E: Env> {
     authors: Mutex<authors::RecordedAuthors>,
 }
 
-impl<E: Env> Trails<E> {
+impl<E: NodeEnv> Trails<E> {
     pub(crate) fn new(host: &Arc<Host<E>>, searches: &Arc<Searches<E>>) -> Arc<Self> {
         if let Some(trail) = &host.audit.trail {
             // The trail's tasks must not keep the node's store open.

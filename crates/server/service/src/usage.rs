@@ -9,10 +9,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError, NodeId};
 use keyward_raft::Member;
-use keyward_state::{Command, State, UsageBatch};
+use keyward_raft::NodeEnv;
+use keyward_state::{Command, UsageBatch};
 use keyward_usage::{Counts, Gap, GapKind, Grouping, Hour, Query, Report, Series};
 use parking_lot::Mutex;
 
@@ -77,13 +77,13 @@ impl UsageCounters {
 }
 
 /// The usage that one node counts and reports.
-pub struct Usage<E: Env> {
+pub struct Usage<E: NodeEnv> {
     host: Arc<Host<E>>,
     searches: Arc<Searches<E>>,
     counters: UsageCounters,
 }
 
-impl<E: Env> Usage<E> {
+impl<E: NodeEnv> Usage<E> {
     pub(crate) fn new(host: &Arc<Host<E>>, searches: &Arc<Searches<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

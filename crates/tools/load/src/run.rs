@@ -6,7 +6,7 @@ use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering}
 use std::time::Duration;
 
 use keyward_client::{CallError, Client};
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
 
@@ -358,7 +358,7 @@ pub async fn run(
             let open_loop = OpenLoop { schedule, spacing, in_flight_max, seed: plan.seed };
             let (run, runtime) = (Arc::clone(&run), tokio::runtime::Handle::current());
             let running = RealEnv.blocking(move || run.run_schedule(began, open_loop, &runtime));
-            Some(<RealEnv as Env>::Runtime::spawn(running))
+            Some(RealEnv.start(running))
         }
         Pace::Closed { in_flight, .. } => {
             let callers = in_flight as u64;
@@ -371,8 +371,7 @@ pub async fn run(
     sleep_until(counts_from, &stop).await;
     let cpu_before = RealEnv.usage().cpu;
     let stop_watching = StopSignal::default();
-    let watcher = operator_client
-        .map(|client| <RealEnv as Env>::Runtime::spawn(watch(client, stop_watching.clone())));
+    let watcher = operator_client.map(|client| RealEnv.start(watch(client, stop_watching.clone())));
     let from = RealEnv.boot_now();
     let mut collector = Collector {
         by_operation: StatsByOperation::new(),

@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keyward_env::AsyncRuntime;
 use keyward_model::NodeId;
+use openraft_rt::AsyncRuntime;
 
 use super::{AFTERMATH, SceneContext};
 use crate::cluster::{CrashKind, operator};

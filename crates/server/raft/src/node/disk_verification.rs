@@ -15,7 +15,7 @@ const COUNTER_INTERVAL: Duration = Duration::from_secs(1);
 /// How often the leader writes every node's counter to the replicated state.
 const RECORD_INTERVAL: Duration = Duration::from_secs(60);
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Asks the other voters about this node's disk, until this node may vote and start elections.
     /// Then it continues with [`Self::detect_removal`].
     ///

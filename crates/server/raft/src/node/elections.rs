@@ -8,16 +8,16 @@
 use super::*;
 
 /// Keeps a node from starting elections. openraft lets a leader stand again if its transfer is slow.
-pub(super) struct ElectionHold<'a, E: Env>(&'a Node<E>);
+pub(super) struct ElectionHold<'a, E: NodeEnv>(&'a Node<E>);
 
-impl<'a, E: Env> ElectionHold<'a, E> {
+impl<'a, E: NodeEnv> ElectionHold<'a, E> {
     pub(super) fn new(node: &'a Node<E>) -> Self {
         node.hold_elections(1);
         Self(node)
     }
 }
 
-impl<E: Env> Drop for ElectionHold<'_, E> {
+impl<E: NodeEnv> Drop for ElectionHold<'_, E> {
     fn drop(&mut self) {
         self.0.hold_elections(-1);
     }
@@ -32,7 +32,7 @@ impl Drop for TransferVote<'_> {
     }
 }
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Keeps a node that is about to stop from being elected.
     pub fn leave_elections(&self) {
         self.hold_elections(1);
@@ -160,7 +160,7 @@ impl<E: Env> Node<E> {
     }
 }
 
-fn unreachable<E: Env>(candidate: NodeId) -> PeerResponse<E> {
+fn unreachable<E: NodeEnv>(candidate: NodeId) -> PeerResponse<E> {
     PeerResponse::Failed(format!(
         "this node cannot reach node {candidate}, so it would get no lease if that node led"
     ))

@@ -18,7 +18,7 @@ const FETCH_TIMEOUT: Duration = Duration::from_millis(500);
 /// The size of a response, unless one entry is larger.
 const BYTES_MAX: usize = 32 * 1024;
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Asks the other voters for longer logs whenever this node has no leader.
     pub(super) async fn fetch_longer_logs(self: Arc<Self>) {
         while !self.is_stopped() && !on(Bug::LogNotFetched) && !on(Bug::ShorterLogElected) {

@@ -12,7 +12,7 @@ const REJECT_INTERVAL: Duration = Duration::from_secs(2);
 /// serves nothing meanwhile, so this can be much longer than an election.
 const LEADERLESS_MAX: Duration = Duration::from_secs(30);
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Returns why the Region rejects `node`, if the Region was recovered without it. A recovery
     /// counts even before the replicated state contains it: the lost nodes may still run, and would
     /// overwrite what has changed since the recovery.

@@ -1,9 +1,9 @@
 //! Membership changes: adding, promoting and removing nodes, changing addresses, and transferring
 //! leadership. `docs/decisions/0006-serving-leases.md` has the rules that comments here refer to.
 
-use keyward_env::AsyncRuntime;
 use openraft::ChangeMembers;
 use openraft::errors::ChangeMembershipError;
+use openraft_rt::AsyncRuntime;
 
 use super::*;
 
@@ -29,7 +29,7 @@ impl From<String> for MembershipError {
     }
 }
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Returns the members, by the last membership in the log.
     #[must_use]
     pub fn members(&self) -> Vec<Member> {

@@ -17,7 +17,7 @@ pub enum LeaderCallError {
     Rejected(String),
 }
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Sends a request, and returns the response. Returns `None` if there was none in time.
     pub(super) fn call_peer<'a>(
         &'a self,
@@ -155,7 +155,7 @@ impl<E: Env> Node<E> {
         (from, role): (NodeId, PeerRole),
         request: PeerRequest<E>,
     ) -> PeerResponse<E> {
-        fn or_failed<E: Env, T, Err: std::fmt::Display>(
+        fn or_failed<E: NodeEnv, T, Err: std::fmt::Display>(
             result: Result<T, Err>,
             wrap: impl FnOnce(T) -> PeerResponse<E>,
         ) -> PeerResponse<E> {

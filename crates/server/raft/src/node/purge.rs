@@ -6,7 +6,7 @@ use super::*;
 /// How often the node checks for new deletions.
 const PURGE_POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Purges this node's disks after each deletion:
     ///
     /// 1. It compacts the state's files down to the bottom level.

@@ -4,7 +4,7 @@ use keyward_state::NodeKey;
 
 use super::*;
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Accepts only these members, and those that they report, until the state has this node's addition.
     /// Before that, the state is empty, or so old that it has the keys of retired nodes.
     pub fn expect_members(&self, keys: BTreeMap<NodeId, NodeKey>) {

@@ -22,14 +22,14 @@ pub(super) struct IncomingSnapshot {
 
 /// The installation of the last received snapshot. The sender may request it again, since a
 /// response can get lost.
-pub(super) struct InstallingSnapshot<E: Env> {
+pub(super) struct InstallingSnapshot<E: NodeEnv> {
     transfer: TransferId,
     outcome: Arc<InstallOutcome<E>>,
 }
 
 type InstallOutcome<E> = OnceLock<Result<SnapshotResponse<TypeConfig<E>>, String>>;
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     pub(super) async fn receive_chunk(
         &self,
         transfer: TransferId,

@@ -3,7 +3,7 @@
 
 use super::*;
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Lets this node start elections as soon as its disk is verified and rule 6 permits it.
     pub(super) async fn enable_elections(self: Arc<Self>) {
         while self.abstains() || !self.disks.may_elect(self.log.last_id()) {

@@ -5,7 +5,7 @@ use keyward_state::{RegionVersion, TimeCommand};
 use super::*;
 use crate::region_time::{CLOCK_OFFSET_MAX_MS, LeaderClocks};
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Returns the time for a new command: Region time or, until this leader has computed that, the
     /// latest time in the log.
     pub(super) fn command_time(&self) -> Timestamp {

@@ -10,7 +10,7 @@ pub(super) fn sets_version(command: &Command) -> bool {
     matches!(command, Command::InitializeRegion(_) | Command::FinalizeUpgrade { .. })
 }
 
-impl<E: Env> Node<E> {
+impl<E: NodeEnv> Node<E> {
     /// Returns the latest version whose formats this node may propose.
     #[must_use]
     pub fn writable_version(&self) -> RegionVersion {

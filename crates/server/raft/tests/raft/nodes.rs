@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_model::{DomainKeyId, KeyId, Timestamp};
 use keyward_raft::{
     BasicNode, BoxFuture, Node, NodeConfig, NotServing, SnapshotConfig, Transport, TransportError,
@@ -145,7 +145,7 @@ async fn one_append_with_entries_is_in_flight_at_a_time() {
     let proposers: Vec<_> = (0..30)
         .map(|proposer| {
             let leader = Arc::clone(&leader);
-            <RealEnv as Env>::Runtime::spawn(async move {
+            RealEnv.start(async move {
                 // Each proposer has its own pace, so that an append is usually in flight when the
                 // next one is due.
                 for round in 1..=20 {

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Env, RealEnv};
+use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_raft::{Node, NodeConfig, ProposeError};
 use keyward_state::{
@@ -90,10 +90,7 @@ async fn change_is_acknowledged_only_after_the_sync_that_covers_it() {
     log.blocked.store(true, Ordering::SeqCst);
     let before = log.waiting.load(Ordering::SeqCst);
     let proposer = Arc::clone(&node);
-    let mut pending =
-        <RealEnv as Env>::Runtime::spawn(
-            async move { proposer.propose(envelope(2), PATIENCE).await },
-        );
+    let mut pending = RealEnv.start(async move { proposer.propose(envelope(2), PATIENCE).await });
     while log.waiting.load(Ordering::SeqCst) == before {
         RealEnv.sleep(Duration::from_millis(1)).await;
     }

@@ -5,8 +5,8 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{EventPage, TrailStep};
 use keyward_audit::{Filter, Order, TokenFilter, event_name};
-use keyward_env::Env;
 use keyward_model::{EntityKind, ErrorCode, KeyId, KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::RegionVersion;
 use keyward_usage::{Gap, GapKind, time_text};
 
@@ -16,7 +16,7 @@ use crate::messages::{TrailRequest, TrailResponse};
 use crate::resolve;
 use crate::trails::Trails;
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn lookup_events(
         &self,
         ctx: &ActionContext<'_>,

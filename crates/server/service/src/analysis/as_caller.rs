@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use keyward_api::KeyName;
 use keyward_api::actions::parameters as p;
-use keyward_env::Env;
 use keyward_model::{AccountId, KeyId, KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Key, State};
 
 use super::Analyses;
@@ -41,7 +41,7 @@ impl Clock<'_> {
     }
 }
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     /// Runs `work` as a search, with the call's context in `state`.
     pub(super) async fn search_as_caller<T: Send + 'static>(
         &self,

@@ -10,10 +10,10 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::ExplainedCall;
 use keyward_audit::{Audience, RecordedToken};
-use keyward_env::Env;
 use keyward_model::ground::Label;
 use keyward_model::stored_texts::{self, DeniedBy};
 use keyward_model::{AccountId, KmsError, Reason};
+use keyward_raft::NodeEnv;
 use keyward_state::RegionVersion;
 use serde_json::Value as Json;
 
@@ -25,7 +25,7 @@ use crate::messages::{AppRequest, AppResponse};
 use crate::resolve::account_in;
 use crate::searches::{Searcher, took_too_long};
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn explain_request(
         &self,
         ctx: &ActionContext<'_>,

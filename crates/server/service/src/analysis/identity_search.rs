@@ -6,9 +6,9 @@ use std::sync::Arc;
 use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{FoundIdentities, FoundIdentity, GroupOfUser, HeldCertificate};
-use keyward_env::Env;
 use keyward_model::{AccountId, EntityKind, KmsError, SERVICE_ARN_PREFIX};
 use keyward_policy::PrincipalName;
+use keyward_raft::NodeEnv;
 use keyward_state::{Entity, HomeId, Principal, State};
 
 use super::Analyses;
@@ -19,7 +19,7 @@ use crate::identities::context::{ActionContext, date};
 use crate::identities::iam_read::attached_policy;
 use crate::resolve;
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn search_identities(
         &self,
         ctx: &ActionContext<'_>,

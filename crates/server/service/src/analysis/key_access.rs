@@ -9,9 +9,9 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{AccessRow, AllowedAction, KeyAccess};
 use keyward_api::{KeyName, Operation, Plane};
-use keyward_env::Env;
 use keyward_model::{KeyId, KeyUsage, KmsError, Region, key_arn};
 use keyward_policy::{Finding, GrantUse, Reach, Request};
+use keyward_raft::NodeEnv;
 use keyward_state::Key;
 
 use self::calls::KeyCalls;
@@ -94,7 +94,7 @@ pub(super) fn reach_of(request: &Request<'_, '_>) -> (Reach, bool) {
     }
 }
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn list_key_access(
         &self,
         ctx: &ActionContext<'_>,

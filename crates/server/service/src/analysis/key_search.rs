@@ -9,8 +9,8 @@ use std::sync::Arc;
 use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{FoundKey, FoundKeys};
-use keyward_env::Env;
 use keyward_model::{KeyId, KeyState, KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Key, State};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -23,7 +23,7 @@ use crate::resolve;
 use crate::searches::Searcher;
 use view::{View, Viewer};
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     /// A key that another node has just used must not look unused. Returns the nodes that did not respond too.
     pub(super) async fn with_latest_uses(
         &self,

@@ -11,9 +11,9 @@ use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Action, Handler};
 use keyward_api::responses::{OwnPermission, OwnPermissions};
 use keyward_api::{Operation, Plane};
-use keyward_env::Env;
 use keyward_model::{KmsError, key_arn};
 use keyward_policy::{ConditionKey, Denial, GrantUse, PolicyType, Request};
+use keyward_raft::NodeEnv;
 use keyward_state::Key;
 
 use super::Analyses;
@@ -28,7 +28,7 @@ use crate::identities::context::{ActionContext, date};
 use crate::identities::permissions::{Rule, action_with};
 use any_request::{AnyRequest, Watched, named_resources, resources_below};
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     /// Most questions need only cheap decisions, and so do not wait for other searches.
     pub(crate) async fn check_permissions(
         &self,

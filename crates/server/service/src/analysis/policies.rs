@@ -12,8 +12,8 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::ACTIONS;
 use keyward_api::actions::parameters as p;
 use keyward_api::{ActionRequest, KeyName, Operation};
-use keyward_env::Env;
 use keyward_model::{AccountId, KmsError, Reason, Region, Timestamp, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_state::{Entity, Key, Principal, State};
 
 use super::Analyses;
@@ -46,7 +46,7 @@ pub(crate) struct Analysis {
     deadline: Duration,
 }
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn analyze(
         &self,
         ctx: &ActionContext<'_>,

@@ -8,11 +8,11 @@ use keyward_api::ActionResponse;
 use keyward_api::Operation;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{AccessChange, GainedAction, LostAction, Preview};
-use keyward_env::Env;
 use keyward_model::KmsError;
 use keyward_policy::{
     ConditionKey, Policy, PolicyKind, PolicySource, Principal, PrincipalPolicies, Reach, Request,
 };
+use keyward_raft::NodeEnv;
 use keyward_state::BoundPolicy;
 
 use self::comparison::{Change, Version};
@@ -29,7 +29,7 @@ use crate::identities::context::ActionContext;
 
 const PUT_POLICY: KeyAction = (Operation::PutKeyPolicy, Operation::PutKeyPolicy.action());
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn preview_key_policy(
         &self,
         ctx: &ActionContext<'_>,

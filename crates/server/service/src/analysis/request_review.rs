@@ -8,9 +8,9 @@ use keyward_api::Operation;
 use keyward_api::request_review::{
     Affected, Assumers, Change, DeletionReview, Effect, Place, PolicyReview, RequestReview, Warning,
 };
-use keyward_env::Env;
 use keyward_model::{EntityKind, KmsError};
 use keyward_policy::{PolicyKind, Reach};
+use keyward_raft::NodeEnv;
 use keyward_state::{Asked, Document, Entity, PolicyChange};
 use serde_json::Value as Json;
 
@@ -30,7 +30,7 @@ const NAMES_MAX: usize = 200;
 /// For this many roles of a policy, the assumers are searched even on a slow node.
 const ROLES_MIN: usize = 5;
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn review_request(
         &self,
         ctx: &ActionContext<'_>,

@@ -9,8 +9,8 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{KeyCaller, Places, ReviewPage, ReviewedKey, SetId, SharedAccess};
 use keyward_api::{Operation, Plane};
-use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, PrincipalArn};
+use keyward_raft::NodeEnv;
 use keyward_state::RegionVersion;
 use keyward_usage::Hour;
 
@@ -29,7 +29,7 @@ const PAGE_TIME: Duration = Duration::from_secs(1);
 /// A page ends once its response has about this size.
 const PAGE_BYTES: usize = 1_500_000;
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn review_access(
         &self,
         ctx: &ActionContext<'_>,

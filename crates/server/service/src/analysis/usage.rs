@@ -6,8 +6,8 @@ use std::time::Duration;
 use keyward_api::ActionResponse;
 use keyward_api::KeyName;
 use keyward_api::actions::parameters as p;
-use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_usage::Report;
 use keyward_usage::{Gap, GapKind, Hour, Query, RETENTION_MONTHS};
 use time::OffsetDateTime;
@@ -23,7 +23,7 @@ use crate::searches::Searcher;
 /// node has failed.
 const FLUSH_TIMEOUT: Duration = Duration::from_secs(4);
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn get_usage(
         &self,
         ctx: &ActionContext<'_>,

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use keyward_authority::{Authority, IssuedCertificate, succession_chain};
-use keyward_env::Env;
 use keyward_hsm::{AuthorityKey, RegionKey};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, FormerAuthority, SealedToken, State};
 
 use super::Certificates;
@@ -15,7 +15,7 @@ use crate::errors::{hsm_error, internal_error, not_initialized};
 /// An authority whose key stays in the HSM.
 pub type RegionAuthority = Authority<AuthorityKey>;
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     /// Opens the Region's authority, for one signature.
     pub(crate) async fn authority(&self, state: &State) -> Result<RegionAuthority, KmsError> {
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;

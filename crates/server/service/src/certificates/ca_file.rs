@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
+use keyward_raft::NodeEnv;
 use keyward_state::State;
 
 use super::Certificates;
@@ -24,7 +24,7 @@ pub(super) struct CaFileCheck {
     next: Duration,
 }
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     /// Writes the current authority to the node's CA file, if that is due.
     pub(super) async fn update_ca_file(&self, state: &State, store: &Arc<dyn NodeCredentials>) {
         let Some(facts) = &state.region else { return };

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use keyward_env::Env;
 use keyward_model::{PrincipalArn, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{CertificateRecord, Principal, State};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -44,7 +44,7 @@ fn is_soon(expires: Timestamp, lifetime_ms: Option<i64>, now: Timestamp) -> bool
     expires.0 - now.0 < lifetime_ms.map_or(SOON_MS, |ms| SOON_MS.min(ms / 4))
 }
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     /// Returns when certificates expire. Reads all principals, so it may block.
     #[must_use]
     pub fn expiries(&self) -> Expiries {

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_authority::CERTIFICATE_BACKDATED_MS;
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     CertificateFamily, CertificateRecord, Command, Holders, PrincipalKinds, RegionVersion,
 };
@@ -44,7 +44,7 @@ pub(super) fn family_lifetime(call: &OperatorCall, now: Timestamp) -> Option<u32
     Some(record.and_then(|record| record.lifetime_seconds).unwrap_or(own))
 }
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     fn has_families(&self) -> bool {
         self.host.node.writable_version() >= RegionVersion::CERTIFICATE_FAMILIES
     }

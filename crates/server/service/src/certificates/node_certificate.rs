@@ -7,8 +7,8 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_authority::{CERTIFICATE_BACKDATED_MS, Subject, subject_of};
-use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, NodeCertificate, State};
 use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
 
@@ -122,7 +122,7 @@ fn is_valid_at(hosts: &[String], host: &str) -> bool {
     })
 }
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     /// Sets the store of this node's certificate. Call it once, before [`Kms::start`](crate::Kms::start). Simulated
     /// nodes have none.
     pub fn set_credentials(&self, credentials: Arc<dyn NodeCredentials>) {

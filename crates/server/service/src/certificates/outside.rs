@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_authority::fingerprint;
-use keyward_env::Env;
 use keyward_model::limits::{AUTHORITIES_MAX, AUTHORITY_BYTES_MAX};
 use keyward_model::{KmsError, Region, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Fingerprint, OutsideAuthority};
 
 use super::Certificates;
@@ -78,7 +78,7 @@ pub(crate) fn validate(certificates: &[Vec<u8>]) -> Result<Vec<(Fingerprint, Vec
     Ok(unique.into_iter().collect())
 }
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     /// Trusts an authority to certify this Region's principals. This takes effect here immediately,
     /// and in each linked Region once it has pulled the change. Returns the fingerprint and the
     /// change token.

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use keyward_authority::{IssuedCertificate, Issuer};
-use keyward_env::Env;
 use keyward_model::limits::CERTIFICATE_DAYS;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 
 use super::Certificates;
 use super::families::family_lifetime;
 use crate::access::call::OperatorCall;
 use crate::errors::not_initialized;
 
-impl<E: Env> Certificates<E> {
+impl<E: NodeEnv> Certificates<E> {
     /// Issues the next certificate of a caller, for the key of a signing request. Also returns the
     /// certificate of the Region's authority, which may have been replaced.
     pub async fn renew_certificate(

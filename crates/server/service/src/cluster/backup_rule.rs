@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_state::{BackupCommand, Journal, JournalPosition, Lookup, RegionVersion, State};
 
 use super::Cluster;
@@ -14,7 +14,7 @@ use crate::errors::{internal_error, invalid_state};
 /// Under the rule, an idle Region makes a change this often, so that a dead job raises the alert.
 const IDLE_PROBE_MS: i64 = 5 * 60_000;
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Turns the rule on or off. Once it has turned it on, all material is in a backup, or waits.
     pub async fn set_backup_rule(
         &self,

@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     BackupCommand, HistoryId, JournalPosition, Lookup, Place, RegionVersion, State, StoreRecord,
 };
@@ -66,7 +66,7 @@ fn validate(store: &str, histories: &[StoredHistory]) -> Result<(), KmsError> {
     histories.iter().try_for_each(|it| check_text("Snapshot", &it.snapshot))
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Records the histories that the caller has found in a store.
     pub async fn report_store(
         &self,

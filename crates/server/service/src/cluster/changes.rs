@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_raft::{POSITION_ROW, StatePosition};
 use keyward_snapshot::{Header, JournalRange, PART_BYTES_MAX, SnapshotError, Writer};
 use keyward_state::{
@@ -34,7 +34,7 @@ pub enum Changes {
     NeedsSnapshot,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Returns the changes after a position. Without any, it waits a while, or until `is_stopping`.
     pub async fn read_changes(
         &self,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_hsm::{Export, ResealRequest};
 use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, State};
 
 use super::Cluster;
@@ -19,7 +19,7 @@ const DOMAIN_KEY_LIFETIME_MS: i64 = Timestamp::DAY_MS;
 /// How often a rotation checks whether the new domain key is active.
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Creates a new domain key, and waits until it is active. Returns its id.
     pub async fn rotate_domain_key(&self, call: OperatorCall) -> Result<String, KmsError> {
         match self.host.run_on_leader(LeaderCommand::RotateDomainKey, call.deadline).await? {

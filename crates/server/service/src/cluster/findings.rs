@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyward_env::Env;
+use keyward_raft::NodeEnv;
 use keyward_raft::NotServing;
 use keyward_state::State;
 
@@ -109,7 +109,7 @@ impl Outage {
     }
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     pub(crate) fn note_stores_down(&self, count: u32) {
         self.observations.lock().stores_down = count;
     }

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use keyward_audit::Value;
 use keyward_authority::{Issuer, Registered};
-use keyward_env::Env;
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{KmsError, NodeId, PrincipalArn, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, InvitationId, PrincipalKinds, Reply};
 
 use super::{Cluster, InitializationRequest};
@@ -45,7 +45,7 @@ pub struct ClaimedCertificate {
     pub authority: Vec<u8>,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Creates a Region with this node as its only member. Returns a used invitation and a node id
     /// for each other peer. If this fails, the stores must be discarded.
     pub async fn found(&self, founding: Founding) -> Result<Vec<(InvitationId, NodeId)>, KmsError> {

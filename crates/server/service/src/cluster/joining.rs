@@ -5,9 +5,9 @@
 use std::time::Duration;
 
 use keyward_authority::{fingerprint, requested_key, signing_request};
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Reason, Timestamp};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, InvitationId, RegionVersion, Reply, State, codec};
 
 use super::Cluster;
@@ -51,7 +51,7 @@ pub struct JoinedNode {
     pub certificate: Vec<u8>,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Invites a machine to become a node.
     pub async fn invite(
         &self,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     BackupCommand, BackupRecord, Command, JournalPosition, Lookup, RegionVersion, Retention,
 };
@@ -67,7 +67,7 @@ pub(super) fn require_job(call: &OperatorCall) -> Result<(), KmsError> {
     )))
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Returns the last backup that a job has stored.
     #[must_use]
     pub fn last_backup(&self, call: &OperatorCall) -> Option<Arc<BackupRecord>> {

@@ -3,11 +3,11 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::RootKind;
 use keyward_model::{ErrorCode, KmsError, NodeId, Reason};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
+use keyward_raft::NodeEnv;
 use keyward_state::Command;
 
 use super::Cluster;
@@ -26,7 +26,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// After this many rounds, the leader considers a change of the voters abandoned, and completes it.
 const ABANDONED_AFTER_ROUNDS: u32 = 12;
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Adds a node that is waiting to join. It becomes a voter, unless `learner` is true.
     pub async fn add_node(
         &self,

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use keyward_authority::{CERTIFICATE_BACKDATED_MS, fingerprint};
-use keyward_env::Env;
 use keyward_hsm::{Export, Hsm, check_recovery_key};
 use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_snapshot::{Recovery, SnapshotError};
 use keyward_state::{Command, RecoveryKey, RegionFacts, RegionSummary, RegionVersion, State};
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -31,7 +31,7 @@ pub(super) fn validate(version: RegionVersion, public_key: &[u8]) -> Result<(), 
     check_recovery_key(public_key).map_err(|error| KmsError::validation(error.to_string()))
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Sets or replaces the recovery key. `pin` is the SHA-256 (hexadecimal) of the authority that
     /// its private part pins, if it pins one yet.
     pub async fn set_recovery_key(

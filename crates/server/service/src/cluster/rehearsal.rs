@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_hsm::{
     BackingKey, CanonicalContext, Hsm, HsmError, KeyOperation, ParsedCiphertext, SealedToken,
 };
 use keyward_model::{AccountId, KeyId, KeyMaterialId, KeyType, KmsError, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_state::{Key, Material, State};
 
 use super::Cluster;
@@ -49,7 +49,7 @@ pub struct MaterialFinding {
     pub reason: String,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Allows the multi-Region keys of a rehearsal, which has no other Region to ask. Does nothing
     /// in another Region.
     pub fn admit_rehearsal(&self) {

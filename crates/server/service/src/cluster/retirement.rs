@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_env::{AsyncRuntime, Env};
 use keyward_model::{ErrorCode, KmsError, NodeId};
+use keyward_raft::AsyncRuntime;
 use keyward_raft::Member;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, NodeKey, RegionVersion};
 
 use super::Cluster;
@@ -32,7 +33,7 @@ fn unfinished(node: NodeId, why: &str) -> KmsError {
     ))
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Sets how this node erases its state and its log. Without that, it cannot retire.
     pub fn set_eraser(&self, eraser: Eraser) {
         self.eraser.get_or_init(|| eraser);

@@ -7,9 +7,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyward_env::Env;
 use keyward_hsm::RootKind;
 use keyward_model::NodeId;
+use keyward_raft::NodeEnv;
 use parking_lot::Mutex;
 
 use super::Cluster;
@@ -51,7 +51,7 @@ fn needs_of_region(voters: &[Option<&BTreeSet<String>>]) -> BTreeSet<String> {
     known().flat_map(|needs| needs.iter()).filter(blocks).cloned().collect()
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Asks all voters what their roots need. Asks nobody unless a root is in another service.
     pub async fn update_root_needs(&self) {
         if !self.host.node.state().roots.keys().any(|id| RootKind::AwsKms.is_of(id)) {

@@ -9,10 +9,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_hsm::{HsmError, ROOTS_MAX, RootHealth, RootId, RootProvider, SecretVec};
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, RegionVersion, RootKinds, State};
 
 use super::Cluster;
@@ -93,7 +93,7 @@ pub trait RootStore: Send + Sync + 'static {
     ) -> BoxFuture<'_, Result<(u8, String, u8), String>>;
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Executes an operator's command about the roots of `node`.
     pub async fn send_root_command(
         &self,

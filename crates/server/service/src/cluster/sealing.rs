@@ -3,9 +3,10 @@
 use std::io::{self, Write};
 use std::sync::Arc;
 
-use keyward_env::{Entropy, Env};
+use keyward_env::Entropy;
 use keyward_hsm::{FileSealer, Hsm, SealedToken};
 use keyward_model::{KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_raft::StatePosition;
 use keyward_snapshot::{Branch, Header, Recovery, SignedHead, SnapshotError, WriteSummary, Writer};
 use keyward_state::{RecoveryKey, RegionSummary, State};
@@ -36,7 +37,7 @@ pub(super) struct SnapshotSigner {
     authority: Vec<u8>,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     pub(super) async fn prepare_sealing(&self, state: &State) -> Result<Sealing, KmsError> {
         let domain = self.host.active_domain_key(state).await?;
         let (sealer, file_key) =

@@ -6,9 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_env::{Entropy, Env};
+use keyward_env::Entropy;
 use keyward_hsm::Hsm;
 use keyward_model::{ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_raft::{Node, StatePosition};
 use keyward_snapshot::{
     AuditPosition, Header, JournalRange, SnapshotError, WriteSummary, Writer, table_order,
@@ -47,7 +48,7 @@ impl Drop for SnapshotGuard {
 }
 
 /// A snapshot that is ready to be written. Everything that can be rejected has been checked.
-pub struct SnapshotJob<E: Env> {
+pub struct SnapshotJob<E: NodeEnv> {
     node: Arc<Node<E>>,
     state: Arc<State>,
     audit: Vec<AuditPosition>,
@@ -55,7 +56,7 @@ pub struct SnapshotJob<E: Env> {
     _guard: SnapshotGuard,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Prepares a snapshot of this node's state, which includes every change that was acknowledged
     /// before this call.
     ///
@@ -93,7 +94,7 @@ impl<E: Env> Cluster<E> {
     }
 }
 
-impl<E: Env> SnapshotJob<E> {
+impl<E: NodeEnv> SnapshotJob<E> {
     /// Writes the snapshot. `out` must not wait for a client, because
     /// deleted keys are not purged from this node's files meanwhile.
     ///

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_raft::{Member, NodeStatus};
 use keyward_state::{Purpose, RegionVersion};
 
@@ -65,7 +65,7 @@ pub struct MemberStatus {
     pub faults: NodeFaults,
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Returns the status of the cluster, as this node and its peers see it. This works without a
     /// lease, because operators need the status most when no node has a lease.
     pub async fn cluster_status(&self, call: OperatorCall) -> Result<ClusterStatus, KmsError> {

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_hsm::{HsmError, Sealed, SealedToken};
 use keyward_model::{KeyId, KeyMaterialId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::State;
 
 use super::Cluster;
@@ -46,7 +46,7 @@ enum Flaw {
     Damaged(String),
 }
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Checks the stored key material, until the node stops.
     pub fn watch_stored_material(self: &Arc<Self>) {
         self.host.env().spawn(Arc::clone(self).run_passes());

@@ -1,14 +1,14 @@
 //! The operators' calls that move Region time.
 
-use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, RegionVersion, Reply, TimeCommand};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
 use crate::errors::internal_error;
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Advances the Region's clock, for rehearsals. Returns the total offset in milliseconds.
     pub async fn advance_clock(
         &self,

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{KmsError, Reason};
 use keyward_raft::Member;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, RegionVersion, State};
 
 use super::Cluster;
@@ -17,7 +17,7 @@ const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
 const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-impl<E: Env> Cluster<E> {
+impl<E: NodeEnv> Cluster<E> {
     /// Returns the newest Region version that each member can run, or `None` if it does not respond.
     pub(crate) async fn newest_versions(
         &self,

@@ -181,7 +181,28 @@ mod tests {
     struct BusyHost;
 
     impl Env for BusyHost {
-        type Runtime = <RealEnv as Env>::Runtime;
+        fn spawn<F>(&self, future: F)
+        where
+            F: Future<Output = ()> + Send + 'static,
+        {
+            RealEnv.spawn(future);
+        }
+
+        fn sleep(&self, duration: Duration) -> impl Future<Output = ()> + Send {
+            RealEnv.sleep(duration)
+        }
+
+        fn timeout<F>(
+            &self,
+            duration: Duration,
+            future: F,
+        ) -> impl Future<Output = Option<F::Output>> + Send
+        where
+            F: Future + Send,
+            F::Output: Send,
+        {
+            RealEnv.timeout(duration, future)
+        }
 
         fn boot_now(&self) -> Duration {
             RealEnv.boot_now()

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{BackupCommand, Command, State};
 
 use super::Host;
@@ -31,7 +31,7 @@ fn no_backup(state: &State) -> KmsError {
     KmsError::new(ErrorCode::DependencyTimeoutException, message)
 }
 
-impl<E: Env> Host<E> {
+impl<E: NodeEnv> Host<E> {
     /// Proposes a command about backups. It is never the change of the running call.
     pub(crate) async fn change_backup(
         &self,

@@ -9,9 +9,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     CallAttempt, CallId, Command, CommandId, Receipt, RegionVersion, Reply, SealedToken, State,
 };
@@ -121,7 +121,7 @@ fn has_new_secret(command: &Command) -> bool {
     )
 }
 
-impl<E: Env> Host<E> {
+impl<E: NodeEnv> Host<E> {
     /// Proposes one Raft command. Returns once no node can serve a state without the change.
     ///
     /// The first command of an [`Invocation`] that is not preliminary is the call's change. If an

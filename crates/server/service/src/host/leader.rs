@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::limits::working_time;
 use keyward_model::{ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_raft::{BoxFuture, LeaderCallError};
 use keyward_state::codec;
 
@@ -24,7 +24,7 @@ pub(crate) trait LeaderCommands: Send + Sync {
     ) -> BoxFuture<'_, Result<LeaderResponse, KmsError>>;
 }
 
-impl<E: Env> Host<E> {
+impl<E: NodeEnv> Host<E> {
     /// Executes a command here if this node leads, and otherwise on the leader. If the leader is
     /// lost before it responds, this sends the command to the next leader, unless the command must
     /// not run twice.

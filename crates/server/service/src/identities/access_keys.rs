@@ -10,10 +10,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use keyward_env::{Entropy, Env};
+use keyward_env::Entropy;
 use keyward_hsm::{AccessKeySecret, CallerSecret, Purpose};
 use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{KmsError, Region, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{AccessKey, Command, SealedToken, State};
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
@@ -179,7 +180,7 @@ fn random_text(entropy: &dyn Entropy, characters: &[u8], length: usize) -> Zeroi
     text
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Returns the access key with that id, for the verification of a signature. Returns None if it
     /// does not exist or is disabled, or if `token` is not its session token.
     ///

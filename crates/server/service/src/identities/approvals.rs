@@ -11,10 +11,10 @@ use keyward_api::guards::Approval as Needs;
 use keyward_api::responses::{Done, OpenRequest, OpenRequests, TwoPersonRule};
 use keyward_api::{Operation, RPCS, Rpc, Value as Member};
 use keyward_audit::{Audience, Value};
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_model::{KeyArn, KmsError, Reason, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     Approval, ApprovalRule, ApprovalStatus, ApproverProof, Command, RegionVersion, Reply, State,
 };
@@ -302,7 +302,7 @@ impl GuardedCall {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Uses up the approval of a call. Fails if there is none yet, and then requests it. Returns
     /// whether the approver has confirmed that the holder of a new certificate made its key.
     pub(crate) async fn use_approval(

@@ -7,9 +7,9 @@ use std::time::Duration;
 use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{Closing, Done, IssuedSession, Opening, Seal, Seals};
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Command, Keepers, Openers, RegionVersion,
     SessionKind, State,
@@ -150,7 +150,7 @@ impl<'a> ActionContext<'a> {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     pub(crate) async fn seal_break_glass(
         &self,
         ctx: &ActionContext<'_>,

@@ -5,8 +5,8 @@ use std::time::Duration;
 use keyward_api::actions::Handler;
 use keyward_api::responses::{Closing, EmergencyChange};
 use keyward_api::{Request, Value as Member};
-use keyward_env::Env;
 use keyward_model::{AccountId, KeyArn, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{BreakGlassChange, BreakGlassOpening, Command, RegionVersion};
 
 use super::Identities;
@@ -46,7 +46,7 @@ pub(super) fn shown_changes(account: AccountId, opening: Option<&BreakGlassOpeni
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Lists an action that changes IAM, if its caller derives from break-glass.
     pub(crate) async fn list_changing_action(
         &self,

@@ -2,8 +2,8 @@
 
 use keyward_api::ActionRequest;
 use keyward_api::actions::parameters as p;
-use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_state::BoundPolicy;
 
 use super::Identities;
@@ -14,7 +14,7 @@ use crate::access::authorize::{Check, Decisions, Requester};
 /// The resources that are denied, with the errors.
 type Denials = Vec<(String, KmsError)>;
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Checks that the caller may call the action.
     pub(crate) async fn authorize(
         &self,

@@ -7,9 +7,9 @@
 use std::sync::{Arc, OnceLock};
 
 use arc_swap::ArcSwapOption;
-use keyward_env::Env;
 use keyward_hsm::CallerSecret;
 use keyward_model::{KmsError, PrincipalArn};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, State};
 
 use super::Identities;
@@ -29,7 +29,7 @@ pub(super) struct FixedAccessKey {
     open: ArcSwapOption<AccessKeyUse>,
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Lets the fixed access key stand for the oldest enabled access key of a principal, until this
     /// process ends. It has no effect in a production Region.
     pub fn accept_fixed_access_key(&self, principal: PrincipalArn) {

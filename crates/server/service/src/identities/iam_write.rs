@@ -5,11 +5,11 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::Write;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{AccessKeyMetadata, Done, NewAccessKey, OneVersion, SecretText};
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::ground::PolicyName;
 use keyward_model::{EntityKind, ErrorCode, KmsError};
 use keyward_policy::PolicyKind;
+use keyward_raft::NodeEnv;
 use keyward_state::{
     BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, ProviderChange,
     RegionVersion, Reply, is_later_built_in,
@@ -65,7 +65,7 @@ impl ActionContext<'_> {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Validates the new policy in a parameter. Explanations call it `name`.
     pub(super) async fn policy_in(
         &self,

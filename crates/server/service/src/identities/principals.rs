@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::IssuedCertificate;
-use keyward_env::Env;
 use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{EntityKind, KmsError, PrincipalArn, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, ListedPrincipal, Principal, PrincipalKinds, RegionVersion, State};
 
 use super::Identities;
@@ -26,7 +26,7 @@ pub struct QueuedOperator {
     pub not_after: Timestamp,
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Creates a principal. If there is a signing request, it also issues the principal's first
     /// certificate.
     pub async fn create_principal(

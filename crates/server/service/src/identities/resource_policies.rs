@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use keyward_env::Env;
 use keyward_model::{AccountId, KmsError};
 use keyward_policy::PolicyKind;
+use keyward_raft::NodeEnv;
 use keyward_state::Document;
 use parking_lot::Mutex;
 
@@ -37,7 +37,7 @@ impl ResourcePolicies {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Compiles the policy of a service's resource, unless this node has it.
     pub(super) async fn resource_policy(
         &self,

@@ -4,9 +4,9 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Handler, Write};
 use keyward_api::responses::{Done, OneVersion, Opening};
-use keyward_env::Env;
 use keyward_hsm::{CallerSecret, Purpose};
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_state::{Receipt, Reply, SealedToken, State, Subject};
 use zeroize::Zeroizing;
 
@@ -20,7 +20,7 @@ use crate::access::call::Caller;
 use crate::errors::{hsm_error, internal_error};
 use crate::host::invocation;
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Seals the token of a new session for a retry, if the call can have one.
     pub(super) async fn keep_for_retry(&self, state: &State, token: &str) -> Result<(), KmsError> {
         if invocation::call_id().is_some() {

@@ -4,8 +4,8 @@ use keyward_api::ActionResponse;
 use keyward_api::Operation;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{Done, ScopeOfService, ServiceScopes};
-use keyward_env::Env;
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Entity, EntityChange, RegionVersion, ServiceScope};
 
 use super::Identities;
@@ -88,7 +88,7 @@ impl ActionContext<'_> {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     pub(crate) async fn set_service_scope(
         &self,
         ctx: &ActionContext<'_>,

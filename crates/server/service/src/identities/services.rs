@@ -7,9 +7,9 @@ use keyward_api::ActionRequest;
 use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{Authorization, DeniedResource, IssuedSession};
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_policy::{ConditionKey, PrincipalName};
+use keyward_raft::NodeEnv;
 use keyward_state::{BoundPolicy, Command, Document, Session, SessionKind};
 use time::PlainDateTime;
 use time::macros::format_description;
@@ -140,7 +140,7 @@ impl ActionContext<'_> {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Returns the principal that has signed a request to the calling service.
     async fn signer<'a>(
         &self,

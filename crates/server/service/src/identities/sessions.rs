@@ -10,10 +10,10 @@ use keyward_api::responses::{
     AssumedRoleUser, CallerIdentity, IssuedSession, SecretText, SessionCredentials,
 };
 use keyward_api::{ActionRequest, packed_policy_too_large};
-use keyward_env::Env;
 use keyward_model::limits::SESSION_POLICY_CHARS_MAX;
 use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, eq_ignore_case};
+use keyward_raft::NodeEnv;
 use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
 use keyward_state::{Holders, RegionVersion, State};
 
@@ -194,7 +194,7 @@ pub(super) fn session_response(
     response
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Stores a session with `command`, and returns a response with its credentials. The session
     /// derives from the caller's credential too.
     pub(crate) async fn issue_session(

@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use keyward_env::Env;
 use keyward_hsm::{CallerSecret, SIGNING_KEY_BYTES};
 use keyward_model::{AccountId, ErrorCode, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_sigv4::{SigningKey, TERMINATOR, basic_date};
 use keyward_state::{SIGNING_SERVICES_MAX, SigningScopes, State};
 
@@ -49,7 +49,7 @@ fn invalid(message: String) -> KmsError {
     KmsError::new(ErrorCode::InvalidSignatureException, message)
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Returns the key that verifies the signatures of an access key with this credential scope.
     ///
     /// # Errors

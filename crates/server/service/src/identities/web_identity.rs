@@ -9,9 +9,9 @@ use keyward_api::actions::parameters as p;
 use keyward_api::responses::IssuedSession;
 use keyward_api::{ActionRequest, packed_session_too_large};
 use keyward_audit::ClientDetails;
-use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, ROLE_AUTHORIZED_BY_IDP};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Entity, Holders, Session, SessionKind};
 
 use super::Identities;
@@ -81,7 +81,7 @@ impl TrustQuestion {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Checks that the subject of a token may assume the role in the request.
     pub(crate) async fn authorize_token(
         &self,

@@ -5,9 +5,9 @@ use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use keyward_audit::{Actor, TokenSubject};
-use keyward_env::Env;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn};
 use keyward_oidc::{Claims, Token, TokenError};
+use keyward_raft::NodeEnv;
 use keyward_state::{Entity, State, WebIdentity};
 use zeroize::Zeroizing;
 
@@ -49,7 +49,7 @@ fn rejected(error: TokenError) -> KmsError {
     }
 }
 
-impl<E: Env> Identities<E> {
+impl<E: NodeEnv> Identities<E> {
     /// Verifies a token with a provider of the role's account. No error depends on whether the role
     /// exists.
     pub(crate) async fn verify_token(

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_hsm::{InnerCiphertext, OuterCiphertext};
 use keyward_key_store::{
     Fault, RequestMetadata, SecretBytes, StoreCiphertext, StoreError, TokenKey,
 };
 use keyward_model::{Algorithm, KeyId, KeySpec};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStore, KeyStoreCommand};
 
 use super::KeyStores;
@@ -57,7 +57,7 @@ fn other_type() -> StoreError {
     StoreError::new(Fault::Unsupported, "the call is for another type of store")
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Encrypts a blob of format 1 again. Returns the blob of format 2.
     pub(crate) async fn encrypt(
         self: &Arc<Self>,

@@ -5,12 +5,12 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_api::Operation;
-use keyward_env::Env;
 use keyward_hsm::StoreCredential;
 use keyward_key_store::{
     Fault, PROXY_TIMEOUT_DEFAULT, Proxy, ProxyTarget, RequestMetadata, StoreError, TokenTarget,
 };
 use keyward_model::{AccountId, ConnectionErrorCode, ConnectionState, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStore, KeyStoreCommand, StoreBackend};
 
 use super::link::{Backend, Link, Status};
@@ -56,7 +56,7 @@ fn is_harmless(fault: Fault) -> bool {
     matches!(fault, Fault::Busy | Fault::AccessDenied)
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Runs until the link is retired.
     pub(super) async fn run_link(self: Arc<Self>, slot: Arc<Slot>, link: Arc<Link>) {
         let mut pause = Duration::ZERO;

@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_key_store::Token;
 use keyward_model::limits::CALL_TIMEOUT_MAX;
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStoreCommand, PendingKey, State, TokenTask};
 
 use super::KeyStores;
@@ -20,7 +20,7 @@ const DESTROY_TIMEOUT: Duration = Duration::from_secs(10);
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Starts a task if this node leads, and the token has keys to destroy.
     pub(super) fn destroy_if_due(
         self: &Arc<Self>,

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_key_store::{Fault, Token, TokenKey};
 use keyward_model::{KeyId, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_state::{Key, KeyStore, State};
 
 use super::KeyStores;
@@ -92,7 +92,7 @@ fn compare(store: &KeyStore, listed: Vec<TokenKey>, [before, after]: [&State; 2]
     }
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     pub(super) fn take_inventory_if_due(
         self: &Arc<Self>,
         slot: &Arc<Slot>,

@@ -3,11 +3,11 @@
 
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::StoreCredential;
 use keyward_key_store::{Fault, StoreError, Token};
 use keyward_model::{ConnectionErrorCode, ErrorCode};
+use keyward_raft::NodeEnv;
 use keyward_state::{ClaimResult, KeyStoreCommand, LoginOutcome, Reply};
 
 use super::KeyStores;
@@ -42,7 +42,7 @@ fn outcome_of(result: &Result<(), StoreError>) -> LoginOutcome {
     }
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Tries the PIN at most once. Once it has asked for a claim, it goes on if the link is retired,
     /// because the Region must learn the outcome.
     pub(super) async fn log_in(

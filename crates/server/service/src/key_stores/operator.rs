@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use futures_util::future::join_all;
-use keyward_env::Env;
 use keyward_model::{KmsError, NodeId};
+use keyward_raft::NodeEnv;
 use keyward_state::{HsmChange, HsmRegistration, KeyStore, KeyStoreCommand, State};
 
 use super::KeyStores;
@@ -21,7 +21,7 @@ pub struct StoreOverview {
     pub stores: Vec<(Arc<KeyStore>, StoreReport)>,
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Registers a token.
     pub async fn register_hsm(
         &self,

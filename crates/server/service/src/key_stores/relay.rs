@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::Operation;
-use keyward_env::Env;
 use keyward_key_store::{Fault, RequestMetadata, StoreCiphertext, StoreError};
 use keyward_model::{CustomKeyStoreId, KeyId, RegionVersion};
 use keyward_raft::Member;
+use keyward_raft::NodeEnv;
 
 use super::KeyStores;
 use super::calls::{ProxyCall, StoreCall};
@@ -54,7 +54,7 @@ impl From<Ciphertext> for StoreCiphertext {
     }
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Looks for a node that reaches the store of a link that is down. Waits for nothing.
     pub(super) fn find_relay_if_due(self: &Arc<Self>, link: &Arc<Link>) {
         let (now, mut relay) = (self.host.boot_now(), link.relay.lock());

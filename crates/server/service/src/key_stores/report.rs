@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_key_store::{Fault, StoreError};
+use keyward_raft::NodeEnv;
 use keyward_state::KeyStore;
 
 use super::KeyStores;
@@ -34,7 +34,7 @@ pub struct StoreReport {
     pub was_searched: bool,
 }
 
-impl<E: Env> KeyStores<E> {
+impl<E: NodeEnv> KeyStores<E> {
     /// Returns what this node knows of a store. Takes at most a second.
     pub async fn report(self: &Arc<Self>, store: &KeyStore) -> StoreReport {
         self.follow_state();

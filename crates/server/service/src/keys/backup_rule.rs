@@ -1,8 +1,8 @@
 //! What the backup rule means for the calls that create and use keys.
 
 use keyward_api::Operation;
-use keyward_env::Env;
 use keyward_model::{KeyState, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{BackupCommand, Key};
 
 use super::Keys;
@@ -18,7 +18,7 @@ const fn only_opens(operation: Operation) -> bool {
     )
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Waits until the call may use the current material of a key.
     pub(super) async fn await_current_material(
         &self,

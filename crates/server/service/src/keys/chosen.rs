@@ -7,9 +7,9 @@ use std::sync::Arc;
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use keyward_api::{CreateKeyRequest, Operation};
-use keyward_env::Env;
 use keyward_hsm::{NewMaterial, SealedToken};
 use keyward_model::{KeyFamily, KeyId, KeyMaterialId, KeySpec, KeyType, KmsError, Origin};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, RotationKind};
 use ring::digest::{SHA256, SHA384, SHA512, digest};
 use zeroize::Zeroizing;
@@ -45,7 +45,7 @@ fn adapted(spec: KeySpec, bytes: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     Some(padded)
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Fails unless the material in a request will become that of a key. As a tag, others could read it.
     pub(crate) fn check_chosen_material(&self, operation: Operation) -> Result<(), KmsError> {
         match operation == Operation::CreateKey && self.host.emulation.get().is_some() {

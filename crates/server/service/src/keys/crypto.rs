@@ -11,9 +11,9 @@ use std::sync::Arc;
 
 use keyward_api::{GetPublicKeyRequest, GetPublicKeyResponse};
 use keyward_crypto::CryptoError;
-use keyward_env::Env;
 use keyward_hsm::{BackingKey, HsmError, KeyOperation, KeyOutput, PlainMaterial};
 use keyward_model::{Algorithm, ErrorCode, KeySpec, KeyUsage, KmsError, Reason};
+use keyward_raft::NodeEnv;
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
@@ -91,7 +91,7 @@ fn order_of(ctx: &CallContext<'_>) -> Order {
     Order { payer: ctx.requester.payer(), operation: ctx.operation.name(), deadline: ctx.deadline }
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn get_public_key(
         &self,
         ctx: &CallContext<'_>,

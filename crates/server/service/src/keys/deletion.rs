@@ -6,9 +6,9 @@ use std::time::Duration;
 use keyward_api::{
     GetKeyDeletionStatusRequest, GetKeyDeletionStatusResponse, KeyDeletionNode, date,
 };
-use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, key_arn};
 use keyward_raft::Member;
+use keyward_raft::NodeEnv;
 use keyward_state::{InBackups, State, Tombstone};
 
 use super::Keys;
@@ -55,7 +55,7 @@ impl PendingDeletionAlarm {
     }
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Evicts the unsealed material of deleted keys and deleted imports from this node's memory.
     pub(crate) fn evict_deleted(&self, state: &State) {
         let last = self.last_evicted_deletion.load(Ordering::Relaxed);

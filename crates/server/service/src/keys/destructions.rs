@@ -2,9 +2,9 @@
 //! that a lost change may have cancelled, or that passed while nobody could cancel it.
 
 use keyward_audit::Value;
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Destruction, State};
 
 use super::Keys;
@@ -52,7 +52,7 @@ fn allowed_from(state: &State, due: &Destruction, watched_since: Timestamp) -> T
     }
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Notes that this node serves now. Returns since when it has done so, or `None` if it does not.
     pub(crate) fn witness_time(&self) -> Option<Timestamp> {
         let offset_ms = self.host.node.admit_now().ok()?.clock_offset_ms;

@@ -8,12 +8,12 @@ use keyward_api::{
     Operation, Request, RetireGrantRequest, RetireGrantResponse, RevokeGrantRequest,
     RevokeGrantResponse, Value, date,
 };
-use keyward_env::Env;
 use keyward_model::limits::{ENCRYPTION_CONTEXT_BYTES_MAX, PAGE_GRANTS};
 use keyward_model::{ErrorCode, KeyId, KeyType, KmsError, SERVICE_ARN_PREFIX, Timestamp};
 use keyward_policy::{
     GrantConstraint, GrantOperations, GrantTerms, PrincipalName, eq_ignore_case, is_aws_service,
 };
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Frozen, Grant, GrantId, Key, RegionVersion};
 
 use super::Keys;
@@ -361,7 +361,7 @@ fn named_grant(
     terms.source_arn.iter().fold(bytes, |bytes, arn| bytes.text(arn)).into_bytes()
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn create_grant(
         &self,
         ctx: &CallContext<'_>,

@@ -8,12 +8,12 @@ use keyward_api::{
     ImportKeyMaterialResponse, date, time,
 };
 use keyward_crypto::CryptoError;
-use keyward_env::Env;
 use keyward_hsm::{HsmError, NewMaterial, SealedToken};
 use keyward_model::limits::{IMPORT_TOKEN_DAYS, IMPORTED_MATERIAL_DAYS_MAX};
 use keyward_model::{
     ErrorCode, KeyFamily, KeyMaterialId, KeySpec, KmsError, Timestamp, WrappingAlgorithm,
 };
+use keyward_raft::NodeEnv;
 use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType, RegionVersion};
 
 use super::Keys;
@@ -24,7 +24,7 @@ use crate::resolve;
 const EXPIRES: &str = "KEY_MATERIAL_EXPIRES";
 const DOES_NOT_EXPIRE: &str = "KEY_MATERIAL_DOES_NOT_EXPIRE";
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn get_parameters_for_import(
         &self,
         ctx: &CallContext<'_>,

@@ -9,9 +9,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_api::{GetKeyLastUsageRequest, GetKeyLastUsageResponse, KeyLastUsageData, date};
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_raft::Member;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, KeyUse, State};
 use parking_lot::Mutex;
 
@@ -115,7 +115,7 @@ fn not_reported() -> KmsError {
     KmsError::new(ErrorCode::DependencyTimeoutException, "the uses of keys are not reported yet")
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Has every member report its uses. Returns the members that have not done so in time.
     pub(crate) async fn collect_key_uses(&self, deadline: Duration) -> Vec<NodeId> {
         // The call needs the other half of its time.

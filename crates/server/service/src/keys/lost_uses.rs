@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_audit::{Filter, Order, Trail};
-use keyward_env::Env;
 use keyward_model::{KeyId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyUse, State};
 use serde::Deserialize;
 use time::OffsetDateTime;
@@ -92,7 +92,7 @@ fn unreported_uses(state: &State, lines: impl Iterator<Item = String>) -> BTreeM
     found
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Begins to search the audit trail for uses from before this start of the node.
     pub(crate) fn recover_key_uses(self: &Arc<Self>) {
         let Some(trail) = self.host.audit.trail.clone() else { return };

@@ -7,11 +7,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_api::{Request, Value as Member};
-use keyward_env::Env;
 use keyward_model::{
     AccountId, AliasName, KeyId, KmsError, SERVICE_ARN_PREFIX, alias_arn, key_arn,
 };
 use keyward_policy::PolicyKind;
+use keyward_raft::NodeEnv;
 use keyward_state::{BoundPolicy, Command, Document, SessionKind, State};
 use serde_json::json;
 
@@ -129,7 +129,7 @@ impl MissingKey<'_> {
     }
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Creates an AWS managed key, unless another call does so first. Returns a state with the key.
     pub(crate) async fn create_managed_key(
         &self,

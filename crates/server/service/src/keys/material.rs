@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_hsm::{BackingKey, HsmError};
 use keyward_model::{ErrorCode, KmsError, Origin, Reason};
+use keyward_raft::NodeEnv;
 use keyward_state::{Key, Material};
 
 use super::Keys;
 use super::context::CallContext;
 use crate::errors::{hsm_error, internal_error};
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Returns the unsealed key material, from the HSM's cache or from its sealed token.
     pub(crate) async fn backing_key(
         &self,

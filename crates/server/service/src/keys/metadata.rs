@@ -13,12 +13,12 @@ use keyward_api::{
     UntagResourceRequest, UntagResourceResponse, UpdateAliasRequest, UpdateAliasResponse,
     UpdateKeyDescriptionRequest, UpdateKeyDescriptionResponse, XksKeyConfigurationType, date,
 };
-use keyward_env::Env;
 use keyward_hsm::NewMaterial;
 use keyward_model::limits::{PAGE_ALIASES, PAGE_KEYS, PAGE_TAGS, PENDING_WINDOW_DAYS_DEFAULT};
 use keyward_model::{
     AliasName, ErrorCode, KeyId, KeySpec, KeyState, KeyType, KeyUsage, KmsError, Region, key_arn,
 };
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Key, Reply, State};
 
 use super::Keys;
@@ -30,7 +30,7 @@ use crate::errors::{hsm_error, internal_error};
 use crate::resolve;
 use crate::resolve::key_type;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn create_key(
         &self,
         ctx: &CallContext<'_>,

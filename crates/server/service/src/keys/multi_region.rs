@@ -6,8 +6,8 @@ use keyward_api::{
     UpdatePrimaryRegionRequest, UpdatePrimaryRegionResponse, WaitForChangeRequest,
     WaitForChangeResponse, date,
 };
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Region, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_state::{ChangeToken, Command, InitialProperties, State, default_key_policy};
 
 use super::Keys;
@@ -17,7 +17,7 @@ use crate::messages::LeaderCommand;
 use crate::resolve;
 use crate::resolve::region_name;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn replicate_key(
         &self,
         ctx: &CallContext<'_>,

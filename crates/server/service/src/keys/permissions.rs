@@ -4,9 +4,9 @@ use std::cell::Cell;
 use std::sync::Arc;
 
 use keyward_api::{KeyName, Operation, Request, RetireGrantRequest, Value};
-use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KeyId, KmsError, alias_arn, key_arn};
 use keyward_policy::{Denial, GrantOperations, GrantSet, GrantTerms, GrantUse, PolicyType};
+use keyward_raft::NodeEnv;
 use keyward_state::Key;
 
 use super::Keys;
@@ -21,7 +21,7 @@ use crate::access::authorize::{Check, Refusal, Requester, Subject};
 use crate::resolve;
 use crate::resolve::region_name;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Repeats [`CallContext::authorize`] off the async threads, after it was too costly for them.
     pub(crate) async fn authorize_again(&self, ctx: &mut CallContext<'_>) -> Result<(), KmsError> {
         let (request, operation, deadline) = (Arc::clone(ctx.request), ctx.operation, ctx.deadline);

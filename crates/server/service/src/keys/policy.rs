@@ -7,9 +7,9 @@ use keyward_api::{
     GetKeyPolicyRequest, GetKeyPolicyResponse, ListKeyPoliciesRequest, ListKeyPoliciesResponse,
     PutKeyPolicyRequest, PutKeyPolicyResponse,
 };
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KmsError, Reason, Region, key_arn};
 use keyward_policy::PolicyKind;
+use keyward_raft::NodeEnv;
 use keyward_state::{BoundPolicy, Command};
 
 use super::Keys;
@@ -45,7 +45,7 @@ fn check_lockout(
     })
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Validates the policy for a key with these tags. Unless `bypass_lockout_check` is true, the
     /// policy must let the caller replace it.
     pub(crate) async fn new_key_policy(

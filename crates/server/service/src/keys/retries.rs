@@ -4,8 +4,8 @@ use keyward_api::{
     CreateGrantResponse, CreateKeyResponse, DeleteImportedKeyMaterialResponse,
     ImportKeyMaterialResponse, Operation, PutKeyPolicyResponse, Response,
 };
-use keyward_env::Env;
 use keyward_model::{KeyState, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{Key, Receipt, Subject};
 
 use super::Keys;
@@ -13,7 +13,7 @@ use super::context::CallContext;
 use super::grants::token;
 use super::metadata::metadata;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Returns the response of the attempt that made the change. Returns `None` if the operation's
     /// handler does that: its response follows from the request and from the reply to its command.
     pub(crate) async fn repeat_response(

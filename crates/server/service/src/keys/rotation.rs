@@ -10,9 +10,9 @@ use keyward_api::{
     RotateKeyOnDemandResponse, RotationsListEntry, date,
 };
 use keyward_audit::Value;
-use keyward_env::Env;
 use keyward_model::limits::{PAGE_KEYS, ROTATION_PERIOD_DAYS_DEFAULT};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Origin, Region};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, Key, Material, Reply, RotationKind, State};
 
 use super::Keys;
@@ -27,7 +27,7 @@ use crate::resolve::region_name;
 /// Maximum number of rotations that start or complete in one round, so that a round stays short.
 const ROTATIONS_PER_ROUND: usize = 32;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn enable_key_rotation(
         &self,
         ctx: &CallContext<'_>,

@@ -1,12 +1,13 @@
 //! Creates keys in custom key stores.
 
 use keyward_api::CreateKeyRequest;
-use keyward_env::{BoxFuture, Env};
+use keyward_env::BoxFuture;
 use keyward_key_store::{Fault, RequestMetadata, TokenKey};
 use keyward_model::{
     CustomKeyStoreType, ErrorCode, KeyFamily, KeyId, KeySpec, KeyType, KeyUsage, KmsError, Reason,
     key_arn,
 };
+use keyward_raft::NodeEnv;
 use keyward_state::{
     KeyStore, KeyStoreCommand, NewStoredKey, RegionVersion, SessionKind, StoredKey,
 };
@@ -83,7 +84,7 @@ fn validate(
     Ok((store, store_type))
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Creates the key `key` in a store.
     pub(super) fn create_in_store<'a>(
         &'a self,

@@ -2,8 +2,8 @@
 //! use a store cannot exhaust it.
 
 use keyward_api::{Operation, Plane, Request};
-use keyward_env::Env;
 use keyward_model::{CustomKeyStoreId, KmsError};
+use keyward_raft::NodeEnv;
 
 use super::context::{CallContext, PermittedKey};
 use crate::quota::Quotas;
@@ -22,7 +22,7 @@ pub(crate) fn stores_of(ctx: &CallContext<'_>) -> [Option<CustomKeyStoreId>; 2] 
 }
 
 /// Takes one token of each store, and notes the first store for the audit record.
-pub(crate) async fn take<E: Env>(
+pub(crate) async fn take<E: NodeEnv>(
     quotas: &Quotas<E>,
     ctx: &CallContext<'_>,
     [first, second]: [Option<CustomKeyStoreId>; 2],

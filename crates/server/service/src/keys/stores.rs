@@ -10,10 +10,10 @@ use keyward_api::{
     DisconnectCustomKeyStoreRequest, DisconnectCustomKeyStoreResponse, UpdateCustomKeyStoreRequest,
     UpdateCustomKeyStoreResponse,
 };
-use keyward_env::Env;
 use keyward_hsm::{Purpose, StoreCredential};
 use keyward_key_store::ProxyTarget;
 use keyward_model::{AccountId, CustomKeyStoreId, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStore, KeyStoreCommand, Reply, SealedToken, StoreBackend, StoreChange};
 
 use super::Keys;
@@ -21,7 +21,7 @@ use super::context::CallContext;
 use crate::errors::{hsm_error, internal_error};
 use crate::host::invocation;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn create_custom_key_store(
         &self,
         ctx: &CallContext<'_>,

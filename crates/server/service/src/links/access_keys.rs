@@ -3,9 +3,9 @@
 
 use std::collections::BTreeSet;
 
-use keyward_env::Env;
 use keyward_hsm::{Export, Import, Transferred};
 use keyward_model::{KmsError, PrincipalArn};
+use keyward_raft::NodeEnv;
 use keyward_regions::{MATERIALS_PER_REQUEST, SIGNING_KEYS_PER_REQUEST, SealedSecret};
 use keyward_state::{
     AccessKey, AccessKeyView, Frozen, PeerRegion, SIGNING_SERVICES_MAX, SealedToken, SigningScopes,
@@ -33,7 +33,7 @@ fn context(
     [&scopes[..], &source, &target, id.as_bytes(), b"\0", principal].concat()
 }
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Seals the secrets of access keys to a linked Region, or with `services`, the signing keys for
     /// its name. Omits access keys that are local, deleted, or of other Regions. A Region with a
     /// narrow link gets no secret.

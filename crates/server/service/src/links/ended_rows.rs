@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, PeerRegion, RegionVersion};
 
 use super::RegionLinks;
@@ -16,7 +16,7 @@ const SEARCH_INTERVAL_MS: u64 = 60_000;
 /// Maximum number of rows that one command removes, so that a command stays short.
 const ROWS_PER_COMMAND: usize = 512;
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     pub(crate) async fn run_removal_of_ended_rows(self: Arc<Self>) {
         let mut searched = 0_i64;
         while !self.host.node.is_stopped() {

@@ -3,9 +3,9 @@
 use std::sync::{Arc, Weak};
 
 use keyward_api::actions::Action;
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, Region};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_regions::{ForwardedRequest, ForwardedResponse, LocalRegion, forward};
 use keyward_state::PeerRegion;
 
@@ -23,7 +23,7 @@ pub trait ForwardedHandler: Send + Sync + 'static {
     ) -> BoxFuture<'static, ForwardedResponse>;
 }
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Serves forwarded requests for as long as `handler` exists. Call it once.
     pub fn set_forwarded_handler(&self, handler: Weak<dyn ForwardedHandler>) {
         let first = self.forwarded_handler.set(handler).is_ok();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use keyward_audit::{Audience, Others, Value};
-use keyward_env::Env;
 use keyward_model::{AccountId, EntityKind, KmsError, PrincipalArn, Region};
+use keyward_raft::NodeEnv;
 use keyward_state::{Batch, Command, Envelope, HomeRow, State, apply};
 
 use super::RegionLinks;
@@ -146,7 +146,7 @@ fn changes(command: &Command, before: &State, after: &State) -> Vec<IdentityChan
     rows.into_iter().filter_map(describe).collect()
 }
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Applies a command, and records its changes of identities. The records come first, so that a crash loses
     /// none. If the command fails then, the next pull brings the changes again.
     pub(super) async fn change_recorded(

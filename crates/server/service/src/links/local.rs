@@ -6,11 +6,11 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_authority::signing_request;
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::{HsmError, Import, Transferred};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_regions::{
     FeedPage, Links, LocalRegion, MaterialContext, RegionTransport, SealedMaterial, SealedSecret,
 };
@@ -23,7 +23,7 @@ use super::{AUTHORITY_REPLACED_AFTER, RegionLinks};
 use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
 use crate::host::STEP_TIMEOUT;
 
-impl<E: Env> LocalRegion for RegionLinks<E> {
+impl<E: NodeEnv> LocalRegion for RegionLinks<E> {
     type Env = E;
 
     fn env(&self) -> &E {
@@ -244,7 +244,7 @@ pub(super) fn transfer_error(peer: &PeerRegion, error: &HsmError) -> KmsError {
     }
 }
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Trusts a new authority of `peer`, which the authority in that row has authenticated.
     pub(super) async fn accept_authority(
         &self,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Region, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_regions::LinkStatus;
 use keyward_state::{
     ChangeToken, Command, Cursor, InitialProperties, LinkTrust, MultiRegionKey, PeerRegion,
@@ -22,7 +22,7 @@ use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
 use crate::messages::{LeaderCommand, LeaderResponse, LinkReport};
 use crate::resolve::{host_of, region_name};
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Returns this Region's peer bundle. The operators of another Region need it to approve this
     /// one.
     pub async fn peer_bundle(&self, call: OperatorCall) -> Result<PeerBundle, KmsError> {

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 
 use keyward_audit::Value;
-use keyward_env::Env;
 use keyward_hsm::{Export, Transferred};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, PeerAction, PeerRole, Region};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_regions::{
     LocalRegion, MATERIALS_PER_REQUEST, MaterialContext, RegionRequest, RegionResponse,
     SealedMaterial, decode, encode, serve_pull,
@@ -18,7 +18,7 @@ use super::RegionLinks;
 use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
 use crate::host::STEP_TIMEOUT;
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Handles a request of another Region's node, which the connection has authenticated.
     ///
     /// # Errors

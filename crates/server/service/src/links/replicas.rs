@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_audit::Value;
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
+use keyward_raft::NodeEnv;
 use keyward_regions::LocalRegion;
 use keyward_state::{ChangeToken, Command, RotationKind, State};
 
@@ -17,7 +17,7 @@ const NOTICE_TIMEOUT: Duration = Duration::from_secs(2);
 /// The longest pause between two questions to the leader meanwhile.
 const NOTICE_POLL_INTERVAL_MAX: Duration = Duration::from_millis(100);
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Gives `region` a short time to apply and fence the last change of a key in `state`. The
     /// change is committed, so the call succeeds anyway: half of its remaining time is left for the
     /// response.

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_model::{AccountId, KmsError, Region};
+use keyward_raft::NodeEnv;
 use keyward_state::{AccessKey, Command, LinkTrust, RegionVersion, State, TrustedKeys};
 
 use super::RegionLinks;
@@ -51,7 +51,7 @@ pub fn parse_link_trust(accounts: &[String], keys: &str) -> Result<LinkTrust, Km
     })
 }
 
-impl<E: Env> RegionLinks<E> {
+impl<E: NodeEnv> RegionLinks<E> {
     /// Replaces what a link grants. Without `trust`, the link becomes wide.
     pub async fn trust_region(
         &self,

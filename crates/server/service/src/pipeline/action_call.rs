@@ -7,9 +7,9 @@ use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Handler, Retry, Write};
 use keyward_api::{ActionRequest, ActionResponse};
 use keyward_audit::{Audience, EventSource, Record, ResponseElements, Value};
-use keyward_env::Env;
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_state::Asked;
 
 use super::audiences::{self, is_denial};
@@ -40,7 +40,7 @@ struct ActionCall<'a> {
     concern: OnceLock<Concern>,
 }
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Serves a call of an action.
     pub fn call_action<'a>(
         &'a self,
@@ -69,7 +69,7 @@ impl<E: Env> Kms<E> {
 }
 
 impl ActionCall<'_> {
-    fn context<'a, E: Env>(
+    fn context<'a, E: NodeEnv>(
         &'a self,
         attempt: &Attempt<'a, E>,
     ) -> Result<ActionContext<'a>, KmsError> {
@@ -83,7 +83,7 @@ impl ActionCall<'_> {
     }
 }
 
-impl<E: Env> Kind<E> for ActionCall<'_> {
+impl<E: NodeEnv> Kind<E> for ActionCall<'_> {
     type Permit = ();
     type Response = ActionResponse;
 

@@ -5,8 +5,8 @@ use keyward_api::actions::parameters as p;
 use keyward_api::actions::{Callers, Handler};
 use keyward_api::guards::Subject;
 use keyward_audit::{Audience, Others};
-use keyward_env::Env;
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError, PrincipalArn};
+use keyward_raft::NodeEnv;
 use keyward_state::{Asked, State};
 
 use crate::access::call::Caller;
@@ -15,7 +15,7 @@ use crate::identities::context::ActionContext;
 use crate::kms::Kms;
 use crate::resolve::account_in;
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Returns the audience of a call that was not authorized. It has only what its caller has sent, and
     /// an operator may have sent the names of any account.
     pub(super) fn audience_of_rejected(&self, caller: Option<&Caller>) -> Audience {

@@ -1,7 +1,8 @@
 //! Counts and logs calls whose caller could not be authenticated.
 
-use keyward_env::{Env, LogLimit};
+use keyward_env::LogLimit;
 use keyward_model::{ErrorCode, KmsError, Reason};
+use keyward_raft::NodeEnv;
 
 use crate::access::call::Caller;
 use crate::audit::Trace;
@@ -22,7 +23,7 @@ pub const AUTHENTICATION_FAILURES: [&str; 11] = [
     "expired_token",
 ];
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Counts a call that has failed with `error`, if that is a failure of authentication. Logs at
     /// most one a second, because anybody can cause them at will.
     pub fn count_failed_authentication(

@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_api::{Operation, Response};
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KeyArn, KmsError, Reason};
+use keyward_raft::NodeEnv;
 use keyward_state::{FaultEffect, FaultRule};
 
 use super::kms_call::{Run, owned_key};
@@ -19,7 +19,7 @@ use crate::kms::Kms;
 /// How often a call that is held back looks whether its rule has ended.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-pub(super) async fn serve<E: Env>(
+pub(super) async fn serve<E: NodeEnv>(
     kms: Arc<Kms<E>>,
     call: Call,
     run: Run<E>,
@@ -40,7 +40,7 @@ pub(super) async fn serve<E: Env>(
     result
 }
 
-fn select<E: Env>(kms: &Kms<E>, call: &Call) -> Option<Arc<FaultRule>> {
+fn select<E: NodeEnv>(kms: &Kms<E>, call: &Call) -> Option<Arc<FaultRule>> {
     let state = kms.faults.may_apply().then(|| kms.host.node.state())?;
     let identity = authenticate(&state, &call.caller, kms.host.now()).ok()?;
     if identity.is_operator() || identity.is_backup() {

@@ -6,11 +6,12 @@ use std::time::Duration;
 
 use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
 use keyward_audit::{Audience, Record, UserIdentity, Value};
+use keyward_env::RealEnv;
 use keyward_env::sabotage::{Bug, on};
-use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, KeyArn, KmsError, key_arn};
 use keyward_quota::Pool;
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_state::{Asked, KeyUse, RegionVersion, State};
 use keyward_usage::OwnedKey;
 
@@ -34,7 +35,7 @@ use crate::kms::Kms;
 use crate::resolve::account_in;
 
 /// The entry of the operations into the pipeline. It is always ready.
-pub struct Pipeline<E: Env> {
+pub struct Pipeline<E: NodeEnv> {
     kms: Arc<Kms<E>>,
     /// A pointer, so that only the crate that calls [`Self::new`] compiles the operations.
     run: Run<E>,
@@ -45,7 +46,7 @@ pub(super) type Run<E> = fn(Arc<Kms<E>>, Call) -> ResponseFuture;
 /// The future of a call of KMS.
 pub type ResponseFuture = BoxFuture<'static, Result<Response, KmsError>>;
 
-impl<E: Env> Pipeline<E> {
+impl<E: NodeEnv> Pipeline<E> {
     /// Creates the entry to a node's service.
     pub fn new(kms: Arc<Kms<E>>) -> Self {
         let run: Run<E> = |kms, call| match kms.faults.may_apply() {
@@ -71,13 +72,13 @@ impl Pipeline<RealEnv> {
     }
 }
 
-impl<E: Env> Clone for Pipeline<E> {
+impl<E: NodeEnv> Clone for Pipeline<E> {
     fn clone(&self) -> Self {
         Self { kms: Arc::clone(&self.kms), run: self.run }
     }
 }
 
-impl<E: Env> tower::Service<Call> for Pipeline<E> {
+impl<E: NodeEnv> tower::Service<Call> for Pipeline<E> {
     type Response = Response;
     type Error = KmsError;
     type Future = ResponseFuture;
@@ -91,7 +92,7 @@ impl<E: Env> tower::Service<Call> for Pipeline<E> {
     }
 }
 
-fn plain<E: Env>(kms: Arc<Kms<E>>, call: Call) -> ResponseFuture {
+fn plain<E: NodeEnv>(kms: Arc<Kms<E>>, call: Call) -> ResponseFuture {
     match on(Bug::AuditAfterResponse) {
         true => Box::pin(record_later(kms, call)),
         false => Box::pin(super::run(kms, call)),
@@ -99,7 +100,7 @@ fn plain<E: Env>(kms: Arc<Kms<E>>, call: Call) -> ResponseFuture {
 }
 
 /// [`Bug::AuditAfterResponse`]: writes the record some time after the response was sent.
-async fn record_later<E: Env>(kms: Arc<Kms<E>>, call: Call) -> Result<Response, KmsError> {
+async fn record_later<E: NodeEnv>(kms: Arc<Kms<E>>, call: Call) -> Result<Response, KmsError> {
     let result = super::under_lease(&kms, &call, &Progress::default(), kms.host.boot_now()).await;
     kms.host.env().clone().spawn(async move {
         kms.host.env().sleep(Duration::from_millis(5)).await;
@@ -121,7 +122,7 @@ fn grant_in_token(call: &Call) -> Option<(String, String)> {
     named_by_token(&call.request).map(|(_, grant)| ("grantId".to_owned(), hex::encode(grant)))
 }
 
-fn context<'a, E: Env>(
+fn context<'a, E: NodeEnv>(
     call: &'a Call,
     attempt: &Attempt<'a, E>,
     later_state: Option<&'a State>,
@@ -142,7 +143,7 @@ fn context<'a, E: Env>(
     })
 }
 
-impl<E: Env> Kind<E> for Call {
+impl<E: NodeEnv> Kind<E> for Call {
     type Permit = PermittedKeys;
     type Response = Response;
 
@@ -395,7 +396,7 @@ impl<E: Env> Kind<E> for Call {
 }
 
 /// Counts a recorded call for usage reports, and remembers the last use of its keys.
-fn count<E: Env>(
+fn count<E: NodeEnv>(
     kms: &Kms<E>,
     call: &Call,
     record: &Record<'_>,

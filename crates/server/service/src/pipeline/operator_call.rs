@@ -5,10 +5,10 @@ use std::time::Duration;
 
 use keyward_api::{Access, RPCS, Rpc};
 use keyward_audit::{Audience, Pair, Record, Value};
-use keyward_env::Env;
 use keyward_model::limits::CALL_TIMEOUT_MAX;
 use keyward_model::{AccountId, KmsError};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 use keyward_state::{Asked, InvitationId, State};
 use parking_lot::Mutex;
 
@@ -88,7 +88,7 @@ impl RpcCall<'_, '_> {
     }
 }
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Serves an RPC with `handler`. The handler of an RPC that changes nothing can run twice.
     pub async fn call_operator<
         C: Credential,
@@ -202,7 +202,7 @@ fn check_access(rpc: &'static Rpc, identity: Option<&Identity<'_>>) -> Result<()
     }
 }
 
-impl<E: Env> Kind<E> for RpcCall<'_, '_> {
+impl<E: NodeEnv> Kind<E> for RpcCall<'_, '_> {
     type Permit = ();
     type Response = ();
 

@@ -10,8 +10,8 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use keyward_audit::{AppendFuture, AuditError, EventSource, Pair, Record, Trail, UserIdentity};
-use keyward_env::Env;
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 use keyward_state::{Asked, Author, State};
 
 use super::Kind;
@@ -143,7 +143,7 @@ impl Progress {
     }
 
     /// Describes a permitted change for the trails of the other nodes.
-    pub(crate) fn author<E: Env>(
+    pub(crate) fn author<E: NodeEnv>(
         &self,
         kms: &Kms<E>,
         call: &impl Kind<E>,
@@ -174,7 +174,7 @@ impl Progress {
 
 /// A call that is not in the audit trail yet. If the caller disconnects, this is dropped, and then
 /// writes the record.
-pub(crate) struct PendingRecord<'a, E: Env, K: Kind<E>> {
+pub(crate) struct PendingRecord<'a, E: NodeEnv, K: Kind<E>> {
     kms: &'a Kms<E>,
     call: &'a K,
     pub(crate) progress: Progress,
@@ -183,7 +183,7 @@ pub(crate) struct PendingRecord<'a, E: Env, K: Kind<E>> {
     recorded: AtomicBool,
 }
 
-impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
+impl<'a, E: NodeEnv, K: Kind<E>> PendingRecord<'a, E, K> {
     /// Fails if the call could not be recorded.
     pub(crate) fn begin(kms: &'a Kms<E>, call: &'a K) -> Result<Self, KmsError> {
         let (progress, recorded) = Default::default();
@@ -300,7 +300,7 @@ impl<'a, E: Env, K: Kind<E>> PendingRecord<'a, E, K> {
     }
 }
 
-impl<E: Env, K: Kind<E>> Drop for PendingRecord<'_, E, K> {
+impl<E: NodeEnv, K: Kind<E>> Drop for PendingRecord<'_, E, K> {
     fn drop(&mut self) {
         if *self.recorded.get_mut() {
             return;
@@ -331,7 +331,7 @@ pub struct RejectedRequest<'a> {
     pub parameters: &'a [Pair<'a>],
 }
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Records a rejected request, within the budget of its account. Returns its error, or that of
     /// the audit trail.
     pub async fn record_rejection(

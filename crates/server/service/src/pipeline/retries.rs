@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
+use keyward_raft::NodeEnv;
 use keyward_state::{CallAttempt, Frozen, PrincipalRef, State};
 
 use super::{Attempt, Kind};
@@ -21,7 +21,10 @@ pub(super) struct Retriable {
 ///
 /// Nodes of all versions must compute the same id. It names no credential, because an SDK may
 /// renew a session between two attempts.
-pub(super) fn look_up<E: Env>(call: &impl Kind<E>, attempt: &Attempt<'_, E>) -> Option<Retriable> {
+pub(super) fn look_up<E: NodeEnv>(
+    call: &impl Kind<E>,
+    attempt: &Attempt<'_, E>,
+) -> Option<Retriable> {
     let (identity, caller) = attempt.identity.as_ref().zip(call.properties().caller)?;
     let (invocation_id, request) = call.invocation().filter(|_| !on(Bug::InvocationIdIgnored))?;
     let principal = |all: Frozen, PrincipalRef { arn, home, created }| {

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use keyward_api::{Request, Response};
-use keyward_env::Env;
 use keyward_model::{KeySpec, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_usage::prices::RequestKind;
 
 use super::kms_call::{Run, owned_key};
@@ -16,13 +16,13 @@ use crate::identities::request_digest;
 use crate::kms::Kms;
 
 /// Reports the end of a call when it is dropped, and so also if its caller leaves.
-struct Watch<E: Env> {
+struct Watch<E: NodeEnv> {
     kms: Arc<Kms<E>>,
     request: Arc<CallRequest>,
     call: WatchedCall,
 }
 
-impl<E: Env> Watch<E> {
+impl<E: NodeEnv> Watch<E> {
     fn report(&self) {
         if let Some(watcher) = self.kms.host.emulation.get().and_then(|it| it.watcher.as_ref()) {
             watcher(&self.call);
@@ -30,7 +30,7 @@ impl<E: Env> Watch<E> {
     }
 }
 
-impl<E: Env> Drop for Watch<E> {
+impl<E: NodeEnv> Drop for Watch<E> {
     fn drop(&mut self) {
         self.call.ended_ms = Some(self.kms.host.env().wall_now_ms());
         self.call.is_injected = self.request.fault.get().is_some();
@@ -38,7 +38,7 @@ impl<E: Env> Drop for Watch<E> {
     }
 }
 
-pub(super) async fn serve<E: Env>(
+pub(super) async fn serve<E: NodeEnv>(
     kms: Arc<Kms<E>>,
     call: Call,
     run: Run<E>,
@@ -55,7 +55,7 @@ pub(super) async fn serve<E: Env>(
     result
 }
 
-fn describe<E: Env>(kms: &Kms<E>, call: &Call) -> WatchedCall {
+fn describe<E: NodeEnv>(kms: &Kms<E>, call: &Call) -> WatchedCall {
     let (state, operation) = (kms.host.node.state(), call.request.operation());
     let arns = arns_of(&state, &call.caller, &call.request);
     let keys: Vec<_> =

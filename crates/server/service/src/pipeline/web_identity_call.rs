@@ -7,9 +7,9 @@ use std::time::Duration;
 use keyward_api::actions::parameters as p;
 use keyward_api::{ActionRequest, ActionResponse};
 use keyward_audit::{Actor, Audience, EventSource, Record, ResponseElements, UserIdentity, Value};
-use keyward_env::Env;
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn};
 use keyward_raft::BoxFuture;
+use keyward_raft::NodeEnv;
 
 use super::load::{Load, network_of};
 use super::metrics::CallName;
@@ -41,7 +41,7 @@ struct WebIdentityCall<'a> {
     decisions: Decisions,
 }
 
-impl<E: Env> Kms<E> {
+impl<E: NodeEnv> Kms<E> {
     /// Serves AssumeRoleWithWebIdentity.
     pub fn assume_role_with_web_identity<'a>(
         &'a self,
@@ -95,7 +95,7 @@ impl WebIdentityCall<'_> {
     }
 }
 
-impl<E: Env> Kind<E> for WebIdentityCall<'_> {
+impl<E: NodeEnv> Kind<E> for WebIdentityCall<'_> {
     type Permit = TrustedToken;
     type Response = ActionResponse;
 

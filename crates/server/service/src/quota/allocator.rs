@@ -10,11 +10,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
 use keyward_quota::{Allocation, BucketId, Ledger, Limit, RateCell, Share, Window, WindowUse};
 use keyward_raft::LeaderId;
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, DiskCounter, RegionVersion, State};
 use parking_lot::Mutex;
 
@@ -60,7 +60,7 @@ impl QuotaAllocator {
     }
 }
 
-impl<E: Env> Quotas<E> {
+impl<E: NodeEnv> Quotas<E> {
     /// Returns the term that this node leads. If the node has just been elected, this creates empty
     /// allocations. It also collects the shares that other nodes still have to report.
     async fn open_term(self: &Arc<Self>) -> Result<LeaderId, String> {

@@ -1,7 +1,7 @@
 //! Operators set and list the budgets of stored state. `keyward_state` counts and enforces them.
 
-use keyward_env::Env;
 use keyward_model::{AccountId, KmsError};
+use keyward_raft::NodeEnv;
 use keyward_state::{BudgetScope, BudgetUse, Command, RegionVersion};
 
 use super::Quotas;
@@ -21,7 +21,7 @@ pub struct BudgetList {
     pub enforced: bool,
 }
 
-impl<E: Env> Quotas<E> {
+impl<E: NodeEnv> Quotas<E> {
     /// Lists the budgets of all accounts, or of one.
     #[must_use]
     pub fn list_budgets(&self, call: &OperatorCall, account: Option<AccountId>) -> BudgetList {

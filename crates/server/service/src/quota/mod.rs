@@ -27,10 +27,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_api::Operation;
-use keyward_env::Env;
 use keyward_model::{AccountId, CustomKeyStoreId, KmsError};
 use keyward_quota::{BucketId, Holder, Pool};
 use keyward_raft::LeaderId;
+use keyward_raft::NodeEnv;
 use keyward_state::State;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
@@ -113,13 +113,13 @@ impl NodeBuckets {
 }
 
 /// The quotas of one node.
-pub struct Quotas<E: Env> {
+pub struct Quotas<E: NodeEnv> {
     host: Arc<Host<E>>,
     local: NodeBuckets,
     stores: StorePlans,
 }
 
-impl<E: Env> Quotas<E> {
+impl<E: NodeEnv> Quotas<E> {
     pub(crate) fn new(host: &Arc<Host<E>>) -> Arc<Self> {
         Arc::new(Self {
             host: Arc::clone(host),

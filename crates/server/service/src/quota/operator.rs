@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_quota::{BucketId, Limit, Profile, Quota, QuotaName, Share, Window, WindowUse};
+use keyward_raft::NodeEnv;
 use keyward_state::{Command, RegionVersion};
 
 use super::Quotas;
@@ -83,7 +83,7 @@ impl BucketUsage {
     }
 }
 
-impl<E: Env> Quotas<E> {
+impl<E: NodeEnv> Quotas<E> {
     /// Creates a quota, or replaces the one with the same name.
     pub async fn put_quota(&self, call: OperatorCall, quota: Quota) -> Result<Quota, KmsError> {
         let name = quota.name.clone();

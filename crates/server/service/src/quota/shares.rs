@@ -5,10 +5,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::NodeId;
 use keyward_quota::{BucketId, PrepaidTokens, Share, Window};
+use keyward_raft::NodeEnv;
 use keyward_state::codec;
 
 use super::Quotas;
@@ -32,7 +32,7 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(1);
 /// requests.
 const PREPAID_PERIOD_MS: u64 = 250;
 
-impl<E: Env> Quotas<E> {
+impl<E: NodeEnv> Quotas<E> {
     /// Requests tokens from the leader whenever a bucket is exhausted, and returns unused ones.
     pub(crate) async fn run_quota_requests(self: Arc<Self>) {
         let env = self.host.env().clone();

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use keyward_authority::fingerprint;
-use keyward_env::Env;
 use keyward_model::{KmsError, key_arn};
+use keyward_raft::NodeEnv;
 use keyward_state::{RegionFacts, ReplacementStep, SecretReplacement, State};
 
 use super::Secrets;
@@ -139,7 +139,7 @@ fn exposed(state: &State, facts: &RegionFacts, row: &SecretReplacement) -> Vec<E
     ca_file.into_iter().chain(access_keys).chain(stores).chain(keys).collect()
 }
 
-impl<E: Env> Secrets<E> {
+impl<E: NodeEnv> Secrets<E> {
     /// Returns the last replacement, if there was one.
     #[must_use]
     pub fn status(&self, call: &OperatorCall) -> Option<ReplacementStatus> {

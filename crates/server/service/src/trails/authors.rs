@@ -4,7 +4,7 @@
 use std::collections::VecDeque;
 
 use keyward_audit::{Record, Trail, Value};
-use keyward_env::Env;
+use keyward_raft::NodeEnv;
 use keyward_state::AuthoredChange;
 
 use super::Trails;
@@ -33,7 +33,7 @@ impl RecordedAuthors {
     }
 }
 
-impl<E: Env> Trails<E> {
+impl<E: NodeEnv> Trails<E> {
     pub(super) fn record_authors(&self) {
         let (audit, node) = (&self.host.audit, &self.host.node);
         let (Some(trail), mut recorded) = (&audit.trail, self.authors.lock()) else { return };

@@ -8,8 +8,8 @@ use std::time::Duration;
 use keyward_audit::{
     ChainHash, ChainHead, Filter, ReadError, Trail, TrailCheckpoint, Value, event_time,
 };
-use keyward_env::Env;
 use keyward_model::{KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{AuditChain, AuditCommit, AuditHead, Command, RegionVersion};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -84,7 +84,7 @@ fn calls_after(
     Ok(times.iter().copied().min().zip(times.iter().copied().max()))
 }
 
-impl<E: Env> Trails<E> {
+impl<E: NodeEnv> Trails<E> {
     /// Returns whether the files contradicted the committed heads when this node started.
     #[must_use]
     pub fn is_chain_broken(&self) -> bool {

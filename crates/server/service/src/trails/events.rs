@@ -2,8 +2,8 @@
 //! changes of membership. So the loss of the leader loses neither.
 
 use keyward_audit::Value;
-use keyward_env::Env;
 use keyward_model::key_arn;
+use keyward_raft::NodeEnv;
 use keyward_raft::{Member, Node};
 
 use super::Trails;
@@ -16,7 +16,7 @@ pub(crate) struct RecordedChanges {
 }
 
 impl RecordedChanges {
-    pub(crate) fn at_start<E: Env>(node: &Node<E>) -> Self {
+    pub(crate) fn at_start<E: NodeEnv>(node: &Node<E>) -> Self {
         let state = node.state();
         Self {
             deletions: state.region.as_ref().map(|_| state.deletion_count()),
@@ -25,7 +25,7 @@ impl RecordedChanges {
     }
 }
 
-impl<E: Env> Trails<E> {
+impl<E: NodeEnv> Trails<E> {
     /// Records the changes that this node has applied since the last call. While the trail fails,
     /// they wait.
     pub(crate) fn record_applied_changes(&self) {

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use keyward_audit::{CommittedHeads, Filter, ReadError, RecordPage, Trail, Verification};
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{RegionVersion, State};
 
 use super::Trails;
@@ -53,7 +53,7 @@ pub(super) fn wrong_response(node: NodeId) -> KmsError {
     internal_error("a node's response does not match the request", &node)
 }
 
-impl<E: Env> Trails<E> {
+impl<E: NodeEnv> Trails<E> {
     /// Returns the committed heads of members and former members.
     pub async fn audit_heads(
         &self,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_state::{AuditHead, RegionVersion, State};
 
 use super::Trails;
@@ -18,7 +18,7 @@ const NODE_AHEAD_MS: i64 = 10_000;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const KEEP_DAYS_MAX: u32 = 36_500;
 
-impl<E: Env> Trails<E> {
+impl<E: NodeEnv> Trails<E> {
     /// Removes the segments that are old enough.
     pub fn release_old(&self, pruning: Pruning) {
         if let (Ok(state), Some(trail)) = (self.host.node.admit_now(), &self.host.audit.trail)

@@ -1,15 +1,15 @@
 //! Finds the series in which a call counts.
 
 use keyward_api::{Request, Response};
-use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KeySpec, KmsError, Timestamp};
+use keyward_raft::NodeEnv;
 use keyward_usage::prices::RequestKind;
 use keyward_usage::{Cache, Counts, Hour, OwnedKey, Series};
 
 use super::Usage;
 use crate::access::call::Caller;
 
-impl<E: Env> Usage<E> {
+impl<E: NodeEnv> Usage<E> {
     /// Counts a completed call, once for each key that it concerns.
     pub(crate) fn count_call(
         &self,

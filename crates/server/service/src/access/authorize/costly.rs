@@ -4,9 +4,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
-use keyward_env::Env;
 use keyward_model::{AccountId, ErrorCode, KmsError};
 use keyward_policy::Budget;
+use keyward_raft::NodeEnv;
 use keyward_state::State;
 
 use super::{Check, Decisions, Requester};
@@ -76,7 +76,7 @@ impl Decisions {
     /// replace these.
     pub(crate) async fn decide_again<T: Send + 'static>(
         &self,
-        env: &impl Env,
+        env: &impl NodeEnv,
         costly: &CostlyDecisions,
         parties: Parties,
         decide: impl FnOnce(&Self) -> Result<T, KmsError> + Send + 'static,
@@ -130,7 +130,7 @@ impl Requester<'_> {
     /// Like [`Decisions::decide_again`], with the same caller, state and time.
     pub(crate) async fn decide_again<T: Send + 'static>(
         self,
-        env: &impl Env,
+        env: &impl NodeEnv,
         costly: &CostlyDecisions,
         decisions: &Decisions,
         decide: impl FnOnce(&Arc<State>, Requester<'_>, &Decisions) -> Result<T, KmsError>

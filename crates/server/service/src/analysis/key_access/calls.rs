@@ -7,8 +7,8 @@ use std::time::Duration;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::MadeCalls;
 use keyward_api::{Operation, Plane};
-use keyward_env::Env;
 use keyward_model::{KeyId, KmsError, PrincipalArn};
+use keyward_raft::NodeEnv;
 use keyward_usage::{Counts, Grouping, Hour, Series};
 
 use super::group_of;
@@ -137,7 +137,7 @@ impl KeyCalls {
     }
 }
 
-impl<E: Env> Analyses<E> {
+impl<E: NodeEnv> Analyses<E> {
     /// Returns the calls on some keys of an account that the caller sees. `None` if the caller may not
     /// read usage.
     pub(in crate::analysis) async fn calls_on(

@@ -7,9 +7,9 @@ use keyward_api::{
     GenerateDataKeyWithoutPlaintextResponse, GenerateRandomRequest, GenerateRandomResponse,
 };
 use keyward_crypto::SecretBytes;
-use keyward_env::Env;
 use keyward_hsm::SecretVec;
 use keyward_model::{KeySpec, KmsError};
+use keyward_raft::NodeEnv;
 
 use super::encryption::Cipher;
 use super::reject_dry_run;
@@ -18,7 +18,7 @@ use crate::keys::Keys;
 use crate::keys::context::CallContext;
 use crate::resolve;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn generate_data_key(
         &self,
         ctx: &CallContext<'_>,

@@ -7,9 +7,9 @@ use keyward_api::{
     ReEncryptResponse, Request,
 };
 use keyward_crypto::{SecretBytes, check_plaintext};
-use keyward_env::Env;
 use keyward_hsm::{CanonicalContext, HsmError, KeyOperation, OuterCiphertext, ParsedCiphertext};
 use keyward_model::{Algorithm, KeyId, KmsError};
+use keyward_raft::NodeEnv;
 
 use super::{KeyAlgorithm, reject_dry_run};
 use crate::errors::hsm_error;
@@ -54,7 +54,7 @@ impl<'a> Cipher<'a> {
     }
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn encrypt(
         &self,
         ctx: &CallContext<'_>,

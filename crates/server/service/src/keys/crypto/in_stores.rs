@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use keyward_api::check_state;
 use keyward_crypto::{CryptoError, PublicKey, SecretBytes, signing_digest};
+use keyward_env::BoxFuture;
 use keyward_env::sabotage::{Bug, on};
-use keyward_env::{BoxFuture, Env};
 use keyward_hsm::{InnerCiphertext, OuterCiphertext};
 use keyward_model::{CustomKeyStoreType, ErrorCode, KmsError, MessageType};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStore, RegionVersion, StoredKey};
 
 use super::KeyAlgorithm;
@@ -34,7 +35,7 @@ fn proxy_call_of<'a>(
     Some(proxy_call(ctx, stored.external_key.as_deref()?, Some(permitted.arn.as_str())))
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     /// Encrypts with the key's sealed material, and then in the store.
     pub(super) fn encrypt_in_store<'a>(
         &'a self,

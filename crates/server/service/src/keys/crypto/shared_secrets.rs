@@ -5,15 +5,15 @@ use keyward_api::{
     EncapsulateRequest, EncapsulateResponse,
 };
 use keyward_crypto::{check_kem_ciphertext, check_public_key};
-use keyward_env::Env;
 use keyward_hsm::{KeyOperation, KeyOutput};
 use keyward_model::KmsError;
+use keyward_raft::NodeEnv;
 
 use super::{KeyAlgorithm, reject_dry_run};
 use crate::keys::Keys;
 use crate::keys::context::CallContext;
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn derive_shared_secret(
         &self,
         ctx: &CallContext<'_>,

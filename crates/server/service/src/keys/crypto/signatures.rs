@@ -5,9 +5,9 @@ use keyward_api::{
     VerifyMacResponse, VerifyRequest, VerifyResponse,
 };
 use keyward_crypto::{SecretBytes, check_message};
-use keyward_env::Env;
 use keyward_hsm::KeyOperation;
 use keyward_model::{KmsError, MessageType};
+use keyward_raft::NodeEnv;
 
 use super::{KeyAlgorithm, reject_dry_run};
 use crate::keys::Keys;
@@ -28,7 +28,7 @@ fn message_type(
     Ok(message_type)
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn sign(
         &self,
         ctx: &CallContext<'_>,

@@ -5,9 +5,9 @@ use keyward_api::{
     CustomKeyStoresListEntry, DescribeCustomKeyStoresRequest, DescribeCustomKeyStoresResponse,
     XksProxyConfigurationType, date,
 };
-use keyward_env::Env;
 use keyward_model::limits::PAGE_KEY_STORES;
 use keyward_model::{CustomKeyStoreId, ErrorCode, KmsError, XksConnectivity};
+use keyward_raft::NodeEnv;
 use keyward_state::{KeyStore, StoreBackend};
 
 use crate::keys::Keys;
@@ -44,7 +44,7 @@ fn entry(store: &KeyStore, trouble: Option<String>) -> CustomKeyStoresListEntry 
     entry
 }
 
-impl<E: Env> Keys<E> {
+impl<E: NodeEnv> Keys<E> {
     pub(crate) async fn describe_custom_key_stores(
         &self,
         ctx: &CallContext<'_>,
