@@ -11,7 +11,6 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-features", 0),
     ("keyward-model", 1),
     ("keyward-env", 1),
-    ("keyward-tls", 1),
     ("keyward-report", 1),
     ("keyward-input", 1),
     ("keyward-api", 2),

@@ -75,7 +75,7 @@ fn start(cli: Cli) -> ExitCode {
     }
     output::clean_up_before_exit(keyward_pkcs11::finalize_pkcs11_modules);
     // rustls needs a process-wide crypto provider. A second call fails, which is harmless.
-    drop(keyward_tls::provider().install_default());
+    drop(keyward_outgoing::tls_provider().install_default());
     let workers = match cli.command {
         // It only passes calls on. More threads would cost memory, and time to wake each other.
         Command::Common(keyward_host::Command::KubernetesPlugin(_)) => 1,

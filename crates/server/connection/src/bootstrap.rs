@@ -165,7 +165,7 @@ pub async fn ask_with_secret(
     secret: &BootstrapSecret,
     request: &[u8],
 ) -> Result<Vec<u8>, BootstrapError> {
-    let provider = Arc::new(keyward_tls::provider());
+    let provider = Arc::new(keyward_outgoing::tls_provider());
     let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
         .with_protocol_versions(&[&rustls::version::TLS13])
         .map_err(io::Error::other)?
@@ -230,7 +230,7 @@ impl BootstrapResponder {
         let own = Authority::generate("bootstrap", &*RealEnv.entropy(), now);
         let own = own.map_err(io::Error::other)?;
         let key = PrivateKeyDer::Pkcs8(own.private_key().to_vec().into());
-        let provider = Arc::new(keyward_tls::provider());
+        let provider = Arc::new(keyward_outgoing::tls_provider());
         let mut config = ServerConfig::builder_with_provider(provider)
             .with_protocol_versions(&[&rustls::version::TLS13])
             .map_err(io::Error::other)?

@@ -20,7 +20,7 @@ pub(super) fn connector(
     key: PrivateKeyDer<'static>,
     clock: &Arc<HandshakeClock>,
 ) -> Result<TlsConnector, TlsError> {
-    let provider = Arc::new(keyward_tls::provider());
+    let provider = Arc::new(keyward_outgoing::tls_provider());
     let time_provider: Arc<dyn TimeProvider> = Arc::<HandshakeClock>::clone(clock);
     let inner = WebPkiServerVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
         .build()

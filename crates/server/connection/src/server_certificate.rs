@@ -67,7 +67,7 @@ pub(crate) fn server_only_acceptor(
     chain: Vec<CertificateDer<'static>>,
     key: PrivateKeyDer<'static>,
 ) -> Result<TlsAcceptor, rustls::Error> {
-    let provider = Arc::new(keyward_tls::provider());
+    let provider = Arc::new(keyward_outgoing::tls_provider());
     let mut config = ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()

@@ -89,7 +89,7 @@ impl TlsContext {
             let wrong = tls_error("an outside authority's certificate");
             roots.add(der).map_err(|e| wrong(&e))?;
         }
-        let provider = Arc::new(keyward_tls::provider());
+        let provider = Arc::new(keyward_outgoing::tls_provider());
         let verifier =
             WebPkiClientVerifier::builder_with_provider(Arc::new(roots), Arc::clone(&provider))
                 .build()

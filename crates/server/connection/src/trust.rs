@@ -126,7 +126,7 @@ impl OutsideVerifier {
         roots.add(CertificateDer::from(certificate.to_vec())).map_err(|e| wrong(&e))?;
         let (_, parsed) = X509Certificate::from_der(certificate).map_err(|e| wrong(&e))?;
         let not_after = Timestamp(parsed.validity().not_after.timestamp().saturating_mul(1000));
-        let provider = Arc::new(keyward_tls::provider());
+        let provider = Arc::new(keyward_outgoing::tls_provider());
         let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider)
             .build()
             .map_err(|e| wrong(&e))?;
@@ -209,7 +209,7 @@ mod tests {
                 all[..count].iter().map(|it| it.certificate().to_vec()).collect();
             let mut roots = RootCertStore::empty();
             roots.add_parsable_certificates(former.iter().map(|der| der.as_slice().into()));
-            let provider = Arc::new(keyward_tls::provider());
+            let provider = Arc::new(keyward_outgoing::tls_provider());
             let verifier = WebPkiClientVerifier::builder_with_provider(Arc::new(roots), provider);
             let leaf = issue(issuer);
             verifier

@@ -132,7 +132,7 @@ fn certificates() -> Result<(String, ServerConfig), Box<dyn std::error::Error + 
     let key = KeyPair::generate()?;
     let own = CertificateParams::new(["127.0.0.1".to_owned()])?.signed_by(&key, &authority)?;
     let key = PrivateKeyDer::Pkcs8(key.serialize_der().into());
-    let tls = ServerConfig::builder_with_provider(keyward_tls::provider().into())
+    let tls = ServerConfig::builder_with_provider(keyward_outgoing::tls_provider().into())
         .with_safe_default_protocol_versions()?
         .with_no_client_auth()
         .with_single_cert(vec![own.der().clone()], key)?;

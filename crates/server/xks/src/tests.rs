@@ -49,7 +49,7 @@ async fn start(secret: &str) -> (RehearsalProxy, Arc<ProxyClient>, Arc<Counters>
     let proxy = RehearsalProxy::start().await.unwrap();
     let mut roots = RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(proxy.authority_pem().as_bytes()).unwrap()).unwrap();
-    let tls = ClientConfig::builder_with_provider(keyward_tls::provider().into());
+    let tls = ClientConfig::builder_with_provider(keyward_outgoing::tls_provider().into());
     let tls = tls.with_safe_default_protocol_versions().unwrap().with_root_certificates(roots);
     let target =
         ProxyTarget { endpoint: proxy.endpoint(), path: PATH.into(), region: "eu-west-1".into() };

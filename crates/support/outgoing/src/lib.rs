@@ -4,11 +4,13 @@
 //! **Invariant:** a connection for checked addresses goes to one of them, also through a proxy.
 //!
 //! # Files
-//! * `trust.rs` decides which certificates are trusted.
+//! * `trust.rs` decides which certificates are trusted. `algorithms.rs` chooses the algorithms of TLS, also for listeners.
 //! * `dial.rs` connects, and `proxy.rs` does so through the operator's HTTP proxy.
 //! * `route.rs` says where a client may connect, and `pool.rs` keeps its connections.
 //! * `client.rs` sends and repeats requests, and limits responses.
 
+#[cfg(feature = "all-algorithms")]
+mod algorithms;
 mod client;
 mod dial;
 #[cfg(test)]
@@ -19,6 +21,8 @@ mod proxy;
 mod route;
 mod trust;
 
+#[cfg(feature = "all-algorithms")]
+pub use algorithms::tls_provider;
 pub use client::{Body, BodyError, Client, Reply, SendError, body, with_retries};
 pub use dial::{ADDRESSES_MAX, addresses_to_try, connect_checked};
 pub use pool::Limits;

@@ -66,7 +66,7 @@ fn provider() -> Arc<CryptoProvider> {
     // `ring` has no P-521.
     let CryptoProvider { signature_verification_algorithms, .. } =
         rustls::crypto::aws_lc_rs::default_provider();
-    Arc::new(CryptoProvider { signature_verification_algorithms, ..keyward_tls::provider() })
+    Arc::new(CryptoProvider { signature_verification_algorithms, ..crate::tls_provider() })
 }
 
 /// As for gRPC, the program's own choice comes first.

@@ -8,7 +8,7 @@ use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
 use hyper_util::client::legacy::{self, connect::HttpConnector};
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use keyward_input::{Input, Kind};
-use keyward_tls::provider;
+use keyward_outgoing::tls_provider;
 use rustls_pki_types::PrivateKeyDer;
 use tokio_rustls::TlsAcceptor;
 
@@ -25,7 +25,7 @@ pub fn acceptor(files: &TlsConfig) -> Result<TlsAcceptor, StartError> {
     warn_if_exposed(&files.key);
     let key = read(&files.key, Kind::PEM, Input::private_key)?.der.to_vec();
     let key = PrivateKeyDer::try_from(key).map_err(|error| unusable(&files.key, error))?;
-    let config = rustls::ServerConfig::builder_with_provider(provider().into())
+    let config = rustls::ServerConfig::builder_with_provider(tls_provider().into())
         .with_safe_default_protocol_versions()
         .and_then(|builder| builder.with_no_client_auth().with_single_cert(chain, key))
         .map_err(|error| unusable(&files.key, error))?;
@@ -38,7 +38,7 @@ pub fn client(authority: &Path) -> Result<Client, StartError> {
     for certificate in read(authority, Kind::PEM, Input::authorities)? {
         roots.add(certificate.into()).map_err(|error| unusable(authority, error))?;
     }
-    let config = rustls::ClientConfig::builder_with_provider(provider().into())
+    let config = rustls::ClientConfig::builder_with_provider(tls_provider().into())
         .with_safe_default_protocol_versions()
         .map_err(|error| unusable(authority, error))?
         .with_root_certificates(roots)

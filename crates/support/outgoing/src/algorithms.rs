@@ -5,7 +5,7 @@ use rustls::crypto::{CryptoProvider, aws_lc_rs, ring};
 /// Returns the algorithms of `ring`, and prefers a key exchange that also resists a quantum
 /// computer. A peer without it uses one of the others.
 #[must_use]
-pub fn provider() -> CryptoProvider {
+pub fn tls_provider() -> CryptoProvider {
     let mut provider = ring::default_provider();
     provider.kx_groups.insert(0, aws_lc_rs::kx_group::X25519MLKEM768);
     provider
