@@ -53,8 +53,8 @@ def query_names() -> list[tuple[str, ...]]:
 
 
 def generate() -> dict[str, str]:
-    model = sources.rust("model/error.rs")
-    meanings = sources.comments(sources.block(model, "pub enum ErrorCode"))
+    model = sources.rust("model/error_code.rs")
+    meanings = sources.comments(sources.block(model, "error_codes! "))
     meanings |= sources.descriptions("errors", meanings)
     http = by_code(sources.block(model, "fn http_status"))
     grpc = by_code(sources.block(sources.rust("server-grpc/errors.rs"), "fn grpc_code"))
@@ -74,4 +74,4 @@ def generate() -> dict[str, str]:
         *("## Names in IAM and STS", QUERY, table(["error", "in", "is called", "HTTP"], query_names())),
         *("## Exit status", EXIT, table(["status", "meaning"], statuses)),
     ]
-    return {"errors.md": page("Errors", "crates/contract/model/src/error.rs and the code that reports errors", *blocks)}
+    return {"errors.md": page("Errors", "crates/contract/model/src/error_code.rs and the code that reports errors", *blocks)}

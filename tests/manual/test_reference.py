@@ -89,5 +89,5 @@ def test_the_page_has_every_setting():
 
 
 def test_the_page_has_every_error():
-    names = re.findall(r"Self::(\w+)", sources.block(sources.rust("model/error.rs"), "const ALL:"))
+    names = re.findall(r"(?m)^    (\w+),$", sources.block(sources.rust("model/error_code.rs"), "error_codes! "))
     assert re.findall(r"(?m)^\| `(\w+)` \|", sections(REFERENCE / "errors.md", 2)["Errors of calls"]) == sorted(names)

@@ -22,6 +22,7 @@ mod access;
 mod causes;
 mod digits;
 mod error;
+mod error_code;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
@@ -42,7 +43,8 @@ pub mod well_known;
 pub use access::{PeerAction, PeerRole};
 pub use causes::{describe, with_causes};
 pub use digits::{hex_digits, uuid_digits};
-pub use error::{ErrorCode, KmsError, Throttle};
+pub use error::{KmsError, Throttle};
+pub use error_code::ErrorCode;
 pub use ids::{
     AccountId, AliasName, DomainKeyId, EntityKind, KeyArn, KeyId, KeyMaterialId, NodeId, PARTITION,
     ParseIdError, PrincipalArn, Region, SERVICE_ARN_PREFIX, Timestamp, alias_arn, key_arn,
