@@ -26,7 +26,7 @@ __all__ = ["create_region", "new", "old", "upgraded"]
 pytestmark = pytest.mark.integration
 
 KEPT = 2
-NEW_MEMBERS = {"own", "concerns", "owners", "affects", "replaced", "waitsForApproval"}
+NEW_MEMBERS = {"own", "concerns", "owners", "affects", "replaced", "waitsForApproval", "reason"}
 
 
 @pytest.fixture

@@ -81,7 +81,9 @@ impl Formats {
         key: impl Fn(T) -> Vec<u8> + 'static,
     ) {
         let recode = Box::new(move |bytes: &[u8]| {
-            codec::decode::<T>(bytes).map(|value| (codec::encode(&value), key(value)))
+            let version = codec::version_of(bytes);
+            codec::decode::<T>(bytes)
+                .map(|value| (codec::encode_with_details(version, &value), key(value)))
         });
         let (name, since) = (name.to_owned(), self.since);
         self.roots.push(Root { name, since, attempt: attempt::<T>, recode });

@@ -1,15 +1,12 @@
 //! An error as Keyward's own clients get it.
 
-use keyward_model::{KmsError, Reason, stored_texts};
+use keyward_model::{KmsError, Reason};
 
 use crate::messages::{ErrorDetail, Throttle};
 
 impl From<&KmsError> for ErrorDetail {
     fn from(error: &KmsError) -> Self {
-        let (reason, subject) = match error.reason {
-            Reason::Unstated => stored_texts::reason(error.code.name(), &error.message),
-            reason => (reason, error.subject.as_deref().map(|it| it.as_str())),
-        };
+        let (reason, subject) = error.reason_and_subject();
         Self {
             reason: Some(if reason == Reason::Plain { "" } else { reason.name() }.to_owned()),
             subject: subject.map(str::to_owned),

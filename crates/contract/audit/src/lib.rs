@@ -88,6 +88,7 @@ pub use names::event_name;
 pub use page::RecordPage;
 pub use read::{
     CallOutcome, Filter, Order, TrailEntry, TrailFollower, TrailReader, event_time, follow, read,
+    recorded_reason,
 };
 pub use record::{EventSource, EventType, RECORD_BYTES_MAX, Record, UserIdentity, error_code};
 pub use recorded_token::{RecordedToken, TokenFilter};

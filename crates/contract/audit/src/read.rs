@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
 use keyward_model::{KmsError, RegionVersion, Timestamp};
+use keyward_model::{Reason, stored_texts};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
@@ -331,6 +332,20 @@ pub fn event_time(line: &str) -> Option<&str> {
     static BEFORE: LazyLock<Finder<'_>> = LazyLock::new(|| Finder::new("},\"eventTime\":\""));
     let start = BEFORE.find(line.as_bytes())? + BEFORE.needle().len();
     Some(line[start..].split_once('"')?.0)
+}
+
+/// Returns why the call of a record has failed, and what that reason is about.
+#[must_use]
+pub fn recorded_reason(record: &serde_json::Value) -> (Reason, Option<&str>) {
+    let own = &record["additionalEventData"]["keyward"];
+    if let Some(name) = own["reason"].as_str() {
+        return (Reason::named(name), own["reasonSubject"].as_str());
+    }
+    let code = own["errorCode"].as_str().or(record["errorCode"].as_str());
+    stored_texts::reason(
+        code.unwrap_or_default(),
+        record["errorMessage"].as_str().unwrap_or_default(),
+    )
 }
 
 pub(crate) fn list(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, ReadError> {

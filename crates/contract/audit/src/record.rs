@@ -184,11 +184,24 @@ impl<'a> Record<'a> {
         }
         if let Some(failure) = self.failure {
             let flag = |is_set| if is_set { Value::Bool(true) } else { Value::Absent };
-            let waits = flag(failure.reason() == Reason::ApprovalPending);
+            let (reason, subject) = failure.reason_and_subject();
+            let waits = flag(reason == Reason::ApprovalPending);
+            // The subject of a denial is the request id, which the record has anyway.
+            let subject = subject.filter(|_| reason != Reason::Denied);
             json::members(
                 out,
-                &[("outcomeUnknown", flag(failure.outcome_unknown)), ("waitsForApproval", waits)],
+                &[
+                    ("outcomeUnknown", flag(failure.outcome_unknown)),
+                    ("waitsForApproval", waits),
+                    ("reason", Value::Str(reason.name())),
+                    ("reasonSubject", subject.map_or(Value::Absent, Value::Str)),
+                ],
             );
+            if let Some(throttle) = &failure.throttle {
+                let [limit, seconds] = [throttle.limit, throttle.window_seconds]
+                    .map(|it| Value::Int(it.try_into().unwrap_or(i64::MAX)));
+                json::members(out, &[("limit", limit), ("windowSeconds", seconds)]);
+            }
         }
         if let Some(replaced) = self.replaced {
             json::members(out, &[("replaced", Value::Map(replaced))]);

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 
+use crate::schema::Detail;
 use crate::text::Text;
 use crate::{ErrorCode, Reason};
 
@@ -19,15 +20,15 @@ pub struct KmsError {
     pub outcome_unknown: bool,
     /// The exceeded quota, if the error is a ThrottlingException because of a quota.
     pub throttle: Option<Arc<Throttle>>,
-    /// The stored form has no reason, so read it with [`Self::reason`].
-    #[serde(skip)]
+    /// Before Region version 18, the encoded form has no reason. So read it with [`Self::reason`].
+    #[serde(with = "Detail::<18>")]
     pub reason: Reason,
     /// What the reason is about.
-    #[serde(skip)]
+    #[serde(with = "Detail::<18>")]
     pub subject: Option<Arc<Text>>,
 }
 
-/// Compares what is stored.
+/// Compares what every Region version stores.
 impl PartialEq for KmsError {
     fn eq(&self, other: &Self) -> bool {
         (self.code, &self.message, self.outcome_unknown, &self.throttle)
@@ -101,12 +102,18 @@ impl KmsError {
         Self { reason, subject: Some(Arc::new(subject.to_string().into())), ..self }
     }
 
-    /// Returns the reason, also of an error that was stored or has come from another node.
+    /// Returns the reason, also of an error that was encoded before Region version 18.
     #[must_use]
     pub fn reason(&self) -> Reason {
+        self.reason_and_subject().0
+    }
+
+    /// Like [`Self::reason`], and returns what the reason is about.
+    #[must_use]
+    pub fn reason_and_subject(&self) -> (Reason, Option<&str>) {
         match self.reason {
-            Reason::Unstated => crate::stored_texts::reason(self.code.name(), &self.message).0,
-            reason => reason,
+            Reason::Unstated => crate::stored_texts::reason(self.code.name(), &self.message),
+            reason => (reason, self.subject.as_deref().map(Text::as_str)),
         }
     }
 

@@ -31,7 +31,7 @@ macro_rules! reasons {
 }
 
 reasons! {
-    /// The error comes from an earlier node, or in a stored form, which has only its text.
+    /// The error comes from an earlier node or Region version, which sends only its text.
     #[default]
     Unstated,
     /// The error code says all.
@@ -88,4 +88,17 @@ reasons! {
     LastRoot,
     /// A member does not respond, or cannot run the new Region version.
     MemberNotReady,
+}
+
+/// It travels by name, so that a release can add a reason without a Region version.
+impl serde::Serialize for Reason {
+    fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        serializer.serialize_str(self.name())
+    }
+}
+
+impl<'de> serde::Deserialize<'de> for Reason {
+    fn deserialize<D: serde::Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+        String::deserialize(deserializer).map(|name| Self::named(&name))
+    }
 }

@@ -23,10 +23,12 @@ pub struct Needs {
     pub fields: u8,
     /// For its variants.
     pub variants: u8,
+    /// For its [`Detail`]s, which a record can omit.
+    pub details: u8,
 }
 
 impl Needs {
-    const NOTHING: Self = Self { fields: 0, variants: 0 };
+    const NOTHING: Self = Self { fields: 0, variants: 0, details: 0 };
 }
 
 /// Runs `code`, which encodes or decodes a record of this schema. Also returns what the encoded
@@ -71,6 +73,33 @@ impl<const FIRST: u8> Since<FIRST> {
         T: Deserialize<'de> + Default,
     {
         if RECORD_SCHEMA.get() < FIRST { Ok(T::default()) } else { T::deserialize(deserializer) }
+    }
+}
+
+/// Like [`Since`], for a field that a reader can do without. It raises the schema of a record only if the
+/// writer knows that all readers have that schema.
+pub struct Detail<const FIRST: u8>;
+
+impl<const FIRST: u8> Detail<FIRST> {
+    /// Encodes the field, if the record's schema has it.
+    pub fn serialize<S: Serializer, T: Serialize>(
+        value: &T,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
+        if RECORD_SCHEMA.get() >= FIRST {
+            return value.serialize(serializer);
+        }
+        NEEDS.with(|needs| needs.update(|n| Needs { details: n.details.max(FIRST), ..n }));
+        serializer.serialize_unit()
+    }
+
+    /// Decodes the field, if the record's schema has it.
+    pub fn deserialize<'de, D, T>(deserializer: D) -> Result<T, D::Error>
+    where
+        D: Deserializer<'de>,
+        T: Deserialize<'de> + Default,
+    {
+        Since::<FIRST>::deserialize(deserializer)
     }
 }
 

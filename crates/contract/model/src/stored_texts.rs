@@ -1,6 +1,6 @@
 //! The one module that reads Keyward's own sentences.
 //!
-//! Audit records, saved reports, the stored form of errors, the client's `CallError` and nodes before 0.18.0 have only
+//! Records before 0.20.0, errors between nodes before Region version 18, saved reports and the client's `CallError` have only
 //! texts. So the words here are a format: add to them, and never change them. No permission depends on a result.
 
 use crate::ground::{Ground, Label, Part};

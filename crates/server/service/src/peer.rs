@@ -174,7 +174,7 @@ impl<E: NodeEnv> AppHandler for PeerMessageHandler<E> {
             let kms = self.0.upgrade().ok_or("the node has stopped")?;
             kms.handle_peer_request((from, role), request)
                 .await
-                .map(|response| codec::encode(&response))
+                .map(|response| codec::encode_with_details(kms.node().state().version(), &response))
         })
     }
 }

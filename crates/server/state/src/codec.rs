@@ -63,13 +63,24 @@ pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
 /// copy of them in memory.
 #[must_use]
 pub fn encode_with_capacity<T: Serialize>(value: &T, capacity: usize) -> Vec<u8> {
+    encode_lowest(RegionVersion::OLDEST, value, capacity)
+}
+
+/// Like [`encode`], and keeps the details that the nodes of this version can read, such as the reason of an error.
+#[must_use]
+pub fn encode_with_details<T: Serialize>(version: RegionVersion, value: &T) -> Vec<u8> {
+    encode_lowest(version, value, 1)
+}
+
+fn encode_lowest<T: Serialize>(readers: RegionVersion, value: &T, capacity: usize) -> Vec<u8> {
     let mut bytes = Vec::with_capacity(capacity);
     let mut schema = RegionVersion::OLDEST.number();
     // An omitted field can contain later ones, so this may take several rounds.
     loop {
         let needs;
         (bytes, needs) = write(schema, value, bytes);
-        let needed = needs.fields.max(needs.variants);
+        let details = if needs.details <= readers.number() { needs.details } else { 0 };
+        let needed = needs.fields.max(needs.variants).max(details);
         if needed <= schema {
             return bytes;
         }
@@ -116,7 +127,7 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
 
 #[cfg(test)]
 mod tests {
-    use keyward_model::ErrorCode;
+    use keyward_model::{ErrorCode, KmsError, Reason};
     use serde::Deserialize;
 
     use super::*;
@@ -162,6 +173,17 @@ mod tests {
         assert_eq!(decode(&[8, 40]), Ok(new));
         assert!(matches!(decode::<ErrorCode>(&[7, 40]), Err(CodecError::Damaged(_))));
         assert_eq!(encode_for(RegionVersion::new(7), &new), None);
+    }
+
+    #[test]
+    fn an_error_keeps_its_reason_once_all_nodes_can_read_it() {
+        let error = KmsError::validation("any words").about(Reason::PolicyLine, 7);
+        let sent = |version| encode_with_details(RegionVersion::new(version), &error);
+        assert_eq!((sent(17)[0], sent(17)), (3, encode(&error)));
+        assert_eq!(decode::<KmsError>(&sent(17)).unwrap().reason, Reason::Unstated);
+        let received: KmsError = decode(&sent(18)).unwrap();
+        assert_eq!((received.reason, received.subject), (error.reason, error.subject));
+        assert_eq!(encode_with_details(RegionVersion::NEWEST, &7u8), [3, 7]);
     }
 
     #[test]

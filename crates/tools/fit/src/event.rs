@@ -101,8 +101,11 @@ pub(crate) struct Additional<'a> {
 }
 
 #[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
 struct Own {
     milliseconds: Option<u16>,
+    limit: Option<u64>,
+    window_seconds: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -156,6 +159,10 @@ impl<'a> Event<'a> {
 
     /// Returns the limit that has throttled the call, if the event names it, as Keyward's do.
     pub fn exceeded_limit(&self) -> Option<(u64, Window)> {
+        let own = self.additional_event_data.as_ref().and_then(|it| it.keyward.as_ref());
+        if let Some((limit, seconds)) = own.and_then(|it| it.limit.zip(it.window_seconds)) {
+            return Some((limit, Window::ALL.into_iter().find(|it| it.seconds() == seconds)?));
+        }
         let (limit, name) = stored_texts::exceeded_limit(text(&self.error_message)?)?;
         Some((limit, Window::ALL.into_iter().find(|it| it.name() == name)?))
     }

@@ -56,6 +56,10 @@ const MEMBERS: &[(&str, &[Reader])] = &[
     ("additionalEventData/keyward/milliseconds", ALL),
     ("additionalEventData/keyward/outcomeUnknown", ALL),
     ("additionalEventData/keyward/waitsForApproval", ALL),
+    ("additionalEventData/keyward/reason", BOTH_SIDES),
+    ("additionalEventData/keyward/reasonSubject", BOTH_SIDES),
+    ("additionalEventData/keyward/limit", BOTH_SIDES),
+    ("additionalEventData/keyward/windowSeconds", BOTH_SIDES),
     ("additionalEventData/keyward/certificateSerial", &[Main]),
     ("additionalEventData/keyward/replaced", &[Main]),
     ("additionalEventData/keyward/synchronized", &[Main]),
@@ -143,6 +147,9 @@ pub(super) fn hide_other_keys(
     // These describe both keys of a ReEncrypt, whose source comes first.
     if resources.extract_if(.., is_hidden).count() > 0 && reader == Owner {
         take(event, "errorMessage");
+        for detail in ["reason", "reasonSubject", "limit", "windowSeconds"] {
+            take(event, &format!("additionalEventData/keyward/{detail}"));
+        }
         take(&mut event["additionalEventData"], "keyMaterialId");
         if let Json::Object(parameters) = &mut event["requestParameters"] {
             parameters.retain(|name, _| name.starts_with(side));

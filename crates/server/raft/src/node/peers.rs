@@ -145,7 +145,7 @@ impl<E: NodeEnv> Node<E> {
                 Ok(request) => this.dispatch((from, role), request).await,
                 Err(error) => PeerResponse::Failed(error.to_string()),
             };
-            codec::encode(&response)
+            codec::encode_with_details(this.state().version(), &response)
         })
     }
 

@@ -180,7 +180,8 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
     let outcome = data["keyward"]["errorCode"].as_str().or(record["errorCode"].as_str());
     let message = record["errorMessage"].as_str();
     let mut findings = Vec::new();
-    let mut remedy = recorded_remedy(outcome, message.unwrap_or_default());
+    let (reason, reason_subject) = keyward_audit::recorded_reason(record);
+    let mut remedy = recorded_remedy(outcome, reason, message.unwrap_or_default());
     let shows_caller = sees_caller && (sees_resource || denial["hiddenFromCaller"] != true);
     let mut sides = [("resource", sees_resource), ("caller", shows_caller)];
     // The side that decided has the remedy, and comes first.
@@ -224,6 +225,8 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
         message: message.map(str::to_owned),
         findings,
         remedy: remedy.to_owned(),
+        reason: message.map(|_| reason.name().to_owned()),
+        reason_subject: reason_subject.map(str::to_owned),
         issuer: token.map(|token| format!("https://{}", token.issuer)),
         subject: token.map(|token| token.subject.to_owned()),
         // It has values of both sides.
@@ -233,8 +236,8 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
 }
 
 /// Like [`remedy_of`], for a record.
-fn recorded_remedy(error_code: Option<&str>, message: &str) -> &'static str {
-    match stored_texts::reason(error_code.unwrap_or_default(), message).0 {
+fn recorded_remedy(error_code: Option<&str>, reason: Reason, message: &str) -> &'static str {
+    match reason {
         Reason::Denied | Reason::Plain if error_code == Some("AccessDenied") => {
             match stored_texts::denied_by(message) {
                 DeniedBy::RoleOfToken => {

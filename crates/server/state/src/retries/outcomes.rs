@@ -47,7 +47,11 @@ impl Tx<'_> {
         recorded_at: Timestamp,
     ) {
         let recorded = (recorded_at, outcome.clone());
-        self.batch.put(Table::Outcomes, id, codec::encode(&recorded));
+        self.batch.put(
+            Table::Outcomes,
+            id,
+            codec::encode_with_details(self.state.version(), &recorded),
+        );
         self.state.retries.outcomes.insert_mut(id, Arc::new(recorded));
         self.state.retries.outcome_ages.insert_mut((recorded_at, id), ());
         let is_gradual = self.state.version() >= RegionVersion::GRADUAL_EXPIRY;

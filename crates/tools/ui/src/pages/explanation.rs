@@ -168,7 +168,10 @@ pub(crate) async fn show(visit: &Visit, id: &str) -> Outcome {
 }
 
 fn unapproved(call: &ExplainedCall) -> Option<Unapproved<'_>> {
-    Unapproved::of(stored_texts::reason(&call.outcome, call.message.as_deref()?))
+    Unapproved::of(match &call.reason {
+        Some(name) => (keyward_model::Reason::named(name), call.reason_subject.as_deref()),
+        None => stored_texts::reason(&call.outcome, call.message.as_deref()?),
+    })
 }
 
 fn two_person_rule(state: Unapproved<'_>) -> Markup {

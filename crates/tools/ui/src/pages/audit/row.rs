@@ -117,10 +117,7 @@ impl Row {
             is_outcome_unknown: record["additionalEventData"]["keyward"]["outcomeUnknown"] == true,
             needed_approval: record["additionalEventData"]["keyward"]["waitsForApproval"] == true
                 || matches!(
-                    Unapproved::of(keyward_model::stored_texts::reason(
-                        text(&record["errorCode"]),
-                        text(&record["errorMessage"])
-                    )),
+                    Unapproved::of(keyward_audit::recorded_reason(&record)),
                     Some(Unapproved::Pending(_))
                 ),
             summarized: details["count"]
