@@ -664,7 +664,7 @@ pub enum Command {
         /// The budget in bytes. `None` restores the default.
         bytes: Option<u64>,
     },
-    /// Removes expired sessions and tombstones ([`crate::State::ended_rows`]).
+    /// Removes expired sessions and tombstones ([`crate::IdentitiesPart::ended_rows`]).
     RemoveEndedRows {
         /// The rows.
         #[serde(with = "crate::codec::Requires::<5>")]

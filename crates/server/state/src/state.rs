@@ -6,17 +6,48 @@ use std::io;
 
 use crate::invariants::Found;
 use crate::store::Store;
+use crate::tx::{Tx, Uses};
+
+/// Declares that each part, and at last the state, contains those before it.
+macro_rules! nest {
+    ([$($earlier:ty),*]) => {};
+    ([$($earlier:ty),*] $part:ty $(, $next:ty $(, $later:ty)*)?) => {
+        impl Uses<$part> for $part {
+            fn part(&self) -> &$part { self }
+            fn part_mut(&mut self) -> &mut $part { self }
+        }
+        $(impl Uses<$earlier> for $part {
+            fn part(&self) -> &$earlier { self }
+            fn part_mut(&mut self) -> &mut $earlier { self }
+        })*
+        $(
+            impl std::ops::Deref for $next {
+                type Target = $part;
+                #[inline(always)]
+                fn deref(&self) -> &$part { &self.earlier }
+            }
+            impl std::ops::DerefMut for $next {
+                #[inline(always)]
+                fn deref_mut(&mut self) -> &mut $part { &mut self.earlier }
+            }
+        )?
+        nest!([$($earlier,)* $part] $($next $(, $later)*)?);
+    };
+}
 
 macro_rules! parts {
     ($($part:ident: $rows:ident,)+) => {
-        /// The state of a Region after one log entry, without the sealed material of KMS keys. Cheap to
-        /// clone.
-        #[derive(Clone, Debug, Default, PartialEq)]
-        pub struct State {
-            /// Index of the last applied log entry. Zero before the first.
-            pub applied: u64,
-            $(pub(crate) $part: crate::$part::$rows,)+
-        }
+        nest!([] $(crate::$part::$rows,)+ State);
+
+        impl<P> Tx<'_, P> {$(
+            /// Returns the changes of an earlier part, within this command.
+            pub(crate) fn $part(&mut self) -> Tx<'_, crate::$part::$rows>
+            where
+                P: Uses<crate::$part::$rows>,
+            {
+                self.of_part()
+            }
+        )+}
 
         impl State {
             /// Loads the state from a store. The caller sets `applied`, which is stored with the log id
@@ -35,10 +66,16 @@ macro_rules! parts {
                 found.0
             }
         }
-
-        #[cfg(test)]
-        pub(crate) const PARTS: &[&str] = &[$(stringify!($part)),+];
     };
+}
+
+/// The state of a Region after one log entry, without the sealed material of KMS keys. Cheap to
+/// clone. It has the queries of all parts, since it dereferences to the last, and each to the one before.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct State {
+    /// Index of the last applied log entry. Zero before the first.
+    pub applied: u64,
+    pub(crate) earlier: crate::replication::ReplicationPart,
 }
 
 // A part uses only those before it.

@@ -9,7 +9,7 @@ use crate::outcome::{ApprovalStatus, Outcome, VoidCause};
 use crate::state::State;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Makes the change of a call, and removes the approval that the call has used. Other changes can come
     /// between that use and this command, and may have voided the approval.
     pub(super) fn run_as_approved(&mut self, call: CallId, command: &Command) -> Outcome {
@@ -23,7 +23,7 @@ impl Tx<'_> {
             )));
         }
         let reply = self.run_within_budgets(command)?;
-        self.remove_approvals(|one| one.used_by == Some(call));
+        self.identities().remove_approvals(|one| one.used_by == Some(call));
         Ok(reply)
     }
 
@@ -39,11 +39,11 @@ impl Tx<'_> {
     pub(crate) fn void_outdated_approvals(&mut self, before: &State) {
         let after = self.state.clone();
         // Finding those whom a policy concerns reads all entities of an account.
-        let (was, is) = (before.identities.entities(), after.identities.entities());
+        let (was, is) = (before.entities(), after.entities());
         let has_other_entities =
             is.iter().any(|(home, is)| was.get(home).is_none_or(|was| !was.rows.ptr_eq(&is.rows)));
         let changed = has_other_entities.then(|| before.with_other_policies(&after));
-        self.void_approvals(VoidCause::Outdated, |one| {
+        self.identities().void_approvals(VoidCause::Outdated, |one| {
             let asked = one.asked();
             before.effects(&asked) != after.effects(&asked)
                 || !has_same_policies([before, &after], one)

@@ -7,6 +7,7 @@ use crate::identities::entity::EntityChange;
 use crate::identities::oidc_provider::ProviderChange;
 use crate::keys::rows::RotationKind;
 use crate::outcome::Outcome;
+use crate::state::State;
 use crate::tx::Tx;
 
 /// Returns by how many sixteenths a command may exceed a budget. `None` if no budget limits it. A
@@ -58,25 +59,25 @@ fn reserve_of(command: &Command) -> Option<u64> {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Runs a command, and undoes it if it has made an account grow beyond a budget.
     pub(super) fn run_within_budgets(&mut self, command: &Command) -> Outcome {
         if self.state.version() < RegionVersion::GUARDS {
             let outcome = self.run(command);
             if self.state.version() >= RegionVersion::GUARDS {
-                self.make_room_for_present_rows();
+                self.budgets().make_room_for_present_rows();
             }
             return outcome;
         }
         let Some(reserve) = reserve_of(command) else { return self.run(command) };
         let (before, changes) = (self.state.clone(), self.batch.changes.len());
-        self.state.budgets.footprint.touched = Some(Vec::new());
+        self.state.earlier.footprint.touched = Some(Vec::new());
         let outcome = self.run(command);
-        let touched = self.state.budgets.footprint.touched.take().unwrap_or_default();
+        let touched = self.state.earlier.footprint.touched.take().unwrap_or_default();
         let state = &*self.state;
         let mut grown = touched
             .into_iter()
-            .filter(|one| state.budgets.footprint.of(*one) > before.budgets.footprint.of(*one));
+            .filter(|one| state.earlier.footprint.of(*one) > before.earlier.footprint.of(*one));
         if let Err(error) = grown.try_for_each(|account| state.check_room(account, reserve)) {
             *self.state = before;
             self.batch.changes.truncate(changes);

@@ -12,9 +12,10 @@ use crate::command::envelope::Envelope;
 use crate::identities::break_glass::Openers;
 use crate::identities::session::Session;
 use crate::outcome::{DONE, Outcome, VoidCause};
+use crate::state::State;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Takes the time of a command. Only [`TimeCommand::Return`] can lower the date.
     pub(super) fn take_time(&mut self, envelope: &Envelope) {
         let (before, date) = (self.state.date(), envelope.time);
@@ -22,7 +23,7 @@ impl Tx<'_> {
             let mut clock = Clock::clone(&self.state.clock);
             let jumped = clock.close_gaps(before.0.saturating_sub(date.0));
             clock.returned = Some(date);
-            self.put_clock(clock);
+            self.cluster().put_clock(clock);
             // A session from the time of the jump must not last too long, or begin again.
             self.end_sessions(|it| {
                 it.issued > date
@@ -30,7 +31,8 @@ impl Tx<'_> {
             });
         }
         if date > self.state.date() {
-            self.put_times(date, self.state.stamp_at(date));
+            let stamp = self.state.stamp_at(date);
+            self.cluster().put_times(date, stamp);
         }
     }
 
@@ -45,13 +47,13 @@ impl Tx<'_> {
                 if self.state.version() < RegionVersion::RETIREMENT {
                     clock.earlier.clear();
                 }
-                self.put_clock(clock);
+                self.cluster().put_clock(clock);
             }
             TimeCommand::Return => {
                 self.end_requests();
                 self.correct_timers();
                 // A rule that has expired, or was added ahead of time, must not begin again.
-                self.clear_fault_rules(None)?;
+                self.cluster().clear_fault_rules(None)?;
             }
         }
         DONE
@@ -59,24 +61,24 @@ impl Tx<'_> {
 
     fn end_sessions(&mut self, matches: impl Fn(&Session) -> bool) {
         let home = self.state.region_id();
-        let sessions = self.state.identities.access_keys().values().filter(|key| {
+        let sessions = self.state.access_keys().values().filter(|key| {
             key.session.as_deref().is_some_and(&matches)
                 && key.replication.as_ref().is_none_or(|it| it.home_id == home && !it.deleted)
         });
         for key in sessions.cloned().collect::<Vec<_>>() {
-            self.end_access_key(&key);
+            self.identities().end_access_key(&key);
         }
     }
 
     /// Ends what may now last too long, and does not say when it began.
     fn end_requests(&mut self) {
-        self.end_approvals(VoidCause::TimeReturned);
-        self.remove_invitations(|one| one.used_by_address.is_none());
+        self.identities().end_approvals(VoidCause::TimeReturned);
+        self.cluster().remove_invitations(|one| one.used_by_address.is_none());
         for (account, seal) in Arc::clone(self.state.break_glass()).iter() {
             let mut seal = seal.clone();
             if let Openers::Keepers(keepers) = &mut seal.openers {
                 keepers.consents.clear();
-                self.put_break_glass(*account, seal);
+                self.identities().put_break_glass(*account, seal);
             }
         }
     }
@@ -87,7 +89,7 @@ impl Tx<'_> {
         let wall = Timestamp(now.0 - self.state.clock_offset_ms);
         if let Some(last) = self.state.last_backup().clone() {
             let (taken, audit_copied) = (last.taken.min(wall), None);
-            self.put_last_backup(BackupRecord {
+            self.backups().put_last_backup(BackupRecord {
                 taken,
                 audit_copied,
                 ..BackupRecord::clone(&last)
@@ -98,13 +100,13 @@ impl Tx<'_> {
         for backlog in [&mut journal.changes, &mut journal.materials] {
             backlog.since = backlog.since.min(now);
         }
-        self.put_journal(journal);
+        self.backups().put_journal(journal);
         let late = self.state.keys().filter(|key| {
             key.rotation.enabled && key.rotation.next > now.plus_days(key.rotation.period_days)
         });
         for (key, days) in late.map(|key| (key.id, key.rotation.period_days)).collect::<Vec<_>>() {
             // This fails for a key that cannot rotate here and now, such as a replica.
-            drop(self.enable_rotation(key, days));
+            drop(self.keys().enable_rotation(key, days));
         }
     }
 }
@@ -121,7 +123,8 @@ mod tests {
         let mut take = |time, command| {
             let (time, command) = (Timestamp(time), Command::Time(command));
             let envelope = Envelope::new([0; 16], time, command);
-            Tx { now: state.time, state: &mut state, batch: &mut batch }.take_time(&envelope);
+            let now = state.time;
+            Tx::new(&mut state, &mut batch, now).take_time(&envelope);
             (state.date().0, state.time.0)
         };
         let other = TimeCommand::Gap(0);

@@ -16,6 +16,7 @@ use crate::keys::META_KEY_USES_SINCE;
 use crate::outcome::{DONE, Outcome, Reply};
 use crate::records::META_USAGE;
 use crate::records::authors::AuthoredChange;
+use crate::state::State;
 use crate::store::{Change, Table};
 use crate::tables::Urgency;
 use crate::tx::Tx;
@@ -50,7 +51,7 @@ pub(crate) struct Before {
     recovery_key: Option<Arc<RecoveryKey>>,
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     pub(crate) fn before_change(&self) -> Before {
         Before {
             rows: self.batch.changes.len(),
@@ -84,7 +85,7 @@ impl Tx<'_> {
         let id = u128::from_be_bytes(id);
         journal.mark = journal.mark.rotate_left(1) ^ (id >> 64) as u64 ^ id as u64;
         if facts.version >= RegionVersion::STORE_RECORDS {
-            self.note_stretch(journal.mark, writer);
+            self.backups().note_stretch(journal.mark, writer);
             journal.stamp = journal.stamp.max(self.now);
         }
         let written = written(&self.batch.changes[before.rows..]);
@@ -105,8 +106,7 @@ impl Tx<'_> {
             journal.domain_keys_changed = number;
         }
         journal.changes.add(self.date());
-        journal.counts =
-            (self.state.key_count() as u64, self.state.keys.tombstones().size() as u64);
+        journal.counts = (self.state.key_count() as u64, self.state.tombstones().size() as u64);
         // Only a snapshot has the change that begins a base, so nobody asks for its rows.
         let written = written.chain(scrubbed.iter().map(|id| (Table::Tokens, id, Urgency::AtOnce)));
         let rows = written.filter(|row| row.2 != Urgency::Later && journal.base != number);
@@ -114,8 +114,8 @@ impl Tx<'_> {
         let (mark, materials) = (journal.mark, journal.materials.total);
         let author = author.filter(|_| facts.version >= RegionVersion::RETIREMENT);
         let entry = JournalEntry { mark, made: self.date(), materials, rows, author };
-        self.put_journal_entry(number, &entry);
-        self.put_journal(journal);
+        self.backups().put_journal_entry(number, &entry);
+        self.backups().put_journal(journal);
     }
 
     /// Counts the materials that an upgraded Region has got since its last backup.
@@ -141,20 +141,24 @@ impl Tx<'_> {
                     "the backup rule needs a recovery key: see `keyward recovery-key --help`",
                 ));
             }
-            BackupCommand::SetRule(is_required) => self.set_backup_rule(*is_required),
-            BackupCommand::Probe => drop(self.await_this_change()),
+            BackupCommand::SetRule(is_required) => self.backups().set_backup_rule(*is_required),
+            BackupCommand::Probe => drop(self.backups().await_this_change()),
             // Under the rule, a backup that opens only with the nodes' roots is none.
             BackupCommand::Confirm(_)
                 if self.state.journal().is_required && self.state.recovery_key.is_none() => {}
-            BackupCommand::Confirm(confirmation) => self.confirm(confirmation),
-            BackupCommand::SuspendKey { key, call } => self.suspend_key(*key, call.as_ref()),
-            BackupCommand::ResumeKey(call) => self.resume_key(call),
-            BackupCommand::RecordRetention(store, kept) => self.record_retention(store, *kept),
-            BackupCommand::RecordStore { record, passed, rank } => {
-                self.record_store(record, passed);
-                self.raise_rank(*rank);
+            BackupCommand::Confirm(confirmation) => self.backups().confirm(confirmation),
+            BackupCommand::SuspendKey { key, call } => {
+                self.retries().suspend_key(*key, call.as_ref())
             }
-            BackupCommand::ForgetStore(store) => self.forget_store(store),
+            BackupCommand::ResumeKey(call) => self.retries().resume_key(call),
+            BackupCommand::RecordRetention(store, kept) => {
+                self.backups().record_retention(store, *kept)
+            }
+            BackupCommand::RecordStore { record, passed, rank } => {
+                self.backups().record_store(record, passed);
+                self.backups().raise_rank(*rank);
+            }
+            BackupCommand::ForgetStore(store) => self.backups().forget_store(store),
         }
         DONE
     }
@@ -178,7 +182,7 @@ impl Tx<'_> {
             is_announced: command.is_preliminary()
                 || matches!(command, Command::ChangeNothing { .. }),
         };
-        self.put_authored(change.clone());
+        self.records().put_authored(change.clone());
         Some(change)
     }
 }

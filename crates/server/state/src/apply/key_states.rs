@@ -5,12 +5,13 @@ use keyward_model::{KeyId, KeyState};
 
 use crate::keys::rows::Key;
 use crate::outcome::{DONE, Outcome, Reply};
+use crate::state::State;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     pub(super) fn set_enabled(&mut self, id: KeyId, enabled: bool) -> Outcome {
         let (operation, state) = match enabled {
-            true if self.is_updating(&id) => (Operation::EnableKey, KeyState::Updating),
+            true if self.state.is_updating(&id) => (Operation::EnableKey, KeyState::Updating),
             true => (Operation::EnableKey, KeyState::Enabled),
             false => (Operation::DisableKey, KeyState::Disabled),
         };
@@ -18,11 +19,12 @@ impl Tx<'_> {
     }
 
     pub(super) fn schedule_deletion(&mut self, key: KeyId, window_days: u32) -> Outcome {
-        let present = self.key_for(Operation::ScheduleKeyDeletion, key)?;
-        if self.wait_for_replicas(&present, window_days)? {
+        let present = self.state.key_for(Operation::ScheduleKeyDeletion, key)?;
+        if self.keys().wait_for_replicas(&present, window_days)? {
             return Ok(Reply::WaitsForReplicas);
         }
-        let (date, days) = (self.date().plus_days(window_days), self.stored_days(window_days));
+        let (date, days) =
+            (self.date().plus_days(window_days), self.state.stored_days(window_days));
         self.edit_state(Operation::ScheduleKeyDeletion, key, |key| {
             key.state = KeyState::PendingDeletion;
             (key.deletion_date, key.deletion_days) = (Some(date), days);
@@ -37,10 +39,10 @@ impl Tx<'_> {
         id: KeyId,
         change: impl FnOnce(&mut Key),
     ) -> Outcome {
-        let mut key = Key::clone(&*self.key_for(operation, id)?);
-        self.end_suspension(&key);
+        let mut key = Key::clone(&*self.state.key_for(operation, id)?);
+        self.retries().end_suspension(&key);
         change(&mut key);
-        self.put_key(key);
+        self.keys().put_key(key);
         DONE
     }
 }

@@ -13,47 +13,60 @@ impl State {
     /// propose a command in vain.
     pub fn check_key_store_command(&self, command: &KeyStoreCommand) -> Result<(), KmsError> {
         let (state, batch) = (&mut self.clone(), &mut Batch::default());
-        Tx { state, batch, now: self.time }.run_key_store_command(command).map(drop)
+        Tx::new(state, batch, self.time).run_key_store_command(command).map(drop)
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     pub(super) fn run_key_store_command(&mut self, command: &KeyStoreCommand) -> Outcome {
         use KeyStoreCommand as C;
         self.state.version().require(RegionVersion::KEY_STORES, "a custom key store")?;
         match command {
-            C::RegisterHsm(hsm) => self.register_hsm(hsm),
-            C::UpdateHsm { cluster, change } => self.update_hsm(cluster, change),
-            C::RemoveHsm { cluster, abandon_keys } => self.remove_hsm(cluster, *abandon_keys),
-            C::Create { store, account, name, backend, trust_anchor, credential } => {
-                self.create_key_store(*store, *account, name, backend, *trust_anchor, credential)
+            C::RegisterHsm(hsm) => self.stores().register_hsm(hsm),
+            C::UpdateHsm { cluster, change } => self.stores().update_hsm(cluster, change),
+            C::RemoveHsm { cluster, abandon_keys } => {
+                self.stores().remove_hsm(cluster, *abandon_keys)
             }
-            C::Update { store, account, change } => self.update_key_store(
-                &self.own_store(*account, *store)?,
-                change,
-                self.state.deletion_count(),
-            ),
-            C::Delete { store, account } => self
-                .delete_key_store(self.own_store(*account, *store)?, self.state.deletion_count()),
-            C::Connect { store, account } => self.connect(self.own_store(*account, *store)?),
-            C::Disconnect { store, account } => self.disconnect(self.own_store(*account, *store)?),
+            C::Create { store, account, name, backend, trust_anchor, credential } => self
+                .stores()
+                .create_key_store(*store, *account, name, backend, *trust_anchor, credential),
+            C::Update { store, account, change } => {
+                let (store, deletions) =
+                    (self.state.own_store(*account, *store)?, self.state.deletion_count());
+                self.stores().update_key_store(&store, change, deletions)
+            }
+            C::Delete { store, account } => {
+                let (store, deletions) =
+                    (self.state.own_store(*account, *store)?, self.state.deletion_count());
+                self.stores().delete_key_store(store, deletions)
+            }
+            C::Connect { store, account } => {
+                let store = self.state.own_store(*account, *store)?;
+                self.stores().connect(store)
+            }
+            C::Disconnect { store, account } => {
+                let store = self.state.own_store(*account, *store)?;
+                self.stores().disconnect(store)
+            }
             C::ReportConnection { store, revision, error } => {
-                self.report_connection(store, *revision, *error)
+                self.stores().report_connection(store, *revision, *error)
             }
             C::ClaimLogin { store, revision, node, claim, valid_ms } => {
-                self.claim_login(store, *revision, *node, *claim, *valid_ms)
+                self.stores().claim_login(store, *revision, *node, *claim, *valid_ms)
             }
             C::ReportLogin { store, generation, claim, outcome } => {
-                self.report_login(store, *generation, claim, *outcome)
+                self.stores().report_login(store, *generation, claim, *outcome)
             }
             C::BeginKey { store, account, key } => {
-                self.begin_key(&self.own_store(*account, *store)?, *key)
+                let store = self.state.own_store(*account, *store)?;
+                self.keys().begin_key(&store, *key)
             }
             C::CreateKey(new) => {
-                self.create_stored_key(&self.own_store(new.account, new.stored.store)?, new)
+                let store = self.state.own_store(new.account, new.stored.store)?;
+                self.keys().create_stored_key(&store, new)
             }
-            C::AbandonKey { cluster, key } => self.abandon_key(cluster, *key),
-            C::KeyDestroyed { cluster, key } => self.forget_destroyed_key(cluster, *key),
+            C::AbandonKey { cluster, key } => self.stores().abandon_key(cluster, *key),
+            C::KeyDestroyed { cluster, key } => self.stores().forget_destroyed_key(cluster, *key),
         }
     }
 }

@@ -28,11 +28,11 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         return first.clone();
     }
     let before = state.time;
-    Tx { state, batch, now: before }.take_time(envelope);
+    Tx::new(state, batch, before).take_time(envelope);
     let now = state.time;
     let recorded_at = state.outcome_time(before, now);
-    let mut tx = Tx { state, batch, now };
-    tx.remove_expired_receipts();
+    let mut tx = Tx::new(state, batch, now);
+    tx.retries().remove_expired_receipts();
     let (unchanged, reviewed) = (tx.before_change(), tx.state_under_review());
     let command = &envelope.command;
     let outcome = match (&envelope.call, &envelope.author) {
@@ -47,11 +47,11 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     }
     let author = tx.note_author(envelope, &outcome);
     tx.record_change(&unchanged, (envelope.id, envelope.writer), author);
-    tx.record_outcome(envelope.id, &outcome, recorded_at);
+    tx.retries().record_outcome(envelope.id, &outcome, recorded_at);
     outcome
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     fn run(&mut self, command: &Command) -> Outcome {
         if self.state.region.is_none() && !matches!(command, Command::InitializeRegion(_)) {
             return Err(KmsError::new(
@@ -70,7 +70,7 @@ impl Tx<'_> {
                 token,
                 key_type,
                 policy,
-            } => self.create_key(
+            } => self.keys().create_key(
                 *key,
                 *account,
                 (description, tags, policy),
@@ -79,7 +79,14 @@ impl Tx<'_> {
                 None,
             ),
             Command::CreateExternalKey { key, account, description, tags, key_type, policy } => {
-                self.create_key(*key, *account, (description, tags, policy), *key_type, None, None)
+                self.keys().create_key(
+                    *key,
+                    *account,
+                    (description, tags, policy),
+                    *key_type,
+                    None,
+                    None,
+                )
             }
             Command::CreateManagedKey {
                 key,
@@ -89,112 +96,132 @@ impl Tx<'_> {
                 policy,
                 material,
                 token,
-            } => self.create_managed_key(
+            } => self.keys().create_managed_key(
                 *key,
                 *account,
                 alias,
                 (description, policy),
                 (*material, token),
             ),
-            Command::RecordUsage(batch) => self.record_usage(batch),
-            Command::PutKeyPolicy { key, policy } => self.put_key_policy(*key, policy),
-            Command::CreateGrant(grant) => self.create_grant(grant),
-            Command::DeleteGrant { key, id } => self.delete_grant(*key, *id),
-            Command::CreateEntity(entity) => {
-                self.ending_outdated_approvals(|tx| tx.create_entity(entity))
-            }
-            Command::ChangeEntity { arn, id, change } => {
-                self.ending_outdated_approvals(|tx| tx.change_entity(arn, id, change))
-            }
-            Command::CreateSession(session) => self.create_session(session),
+            Command::RecordUsage(batch) => self.records().record_usage(batch),
+            Command::PutKeyPolicy { key, policy } => self.keys().put_key_policy(*key, policy),
+            Command::CreateGrant(grant) => self.keys().create_grant(grant),
+            Command::DeleteGrant { key, id } => self.keys().delete_grant(*key, *id),
+            Command::CreateEntity(entity) => self
+                .identities()
+                .ending_outdated_approvals(|tx| tx.identities().create_entity(entity)),
+            Command::ChangeEntity { arn, id, change } => self
+                .identities()
+                .ending_outdated_approvals(|tx| tx.identities().change_entity(arn, id, change)),
+            Command::CreateSession(session) => self.identities().create_session(session),
             Command::SetApprovalRule(rule) => self.set_approval_rule(rule.as_ref()),
-            Command::UseApproval(approval) => self.use_approval(approval),
-            Command::JustifyApproval { id, reason } => self.justify_approval(id, reason),
+            Command::UseApproval(approval) => self.identities().use_approval(approval),
+            Command::JustifyApproval { id, reason } => {
+                self.identities().justify_approval(id, reason)
+            }
             Command::DecideApproval { id, by, approved, proof } => {
-                self.decide_approval(id, by, *approved, proof)
+                self.identities().decide_approval(id, by, *approved, proof)
             }
             Command::SealBreakGlass { account, secret_hash, seconds, openers } => {
-                self.seal_break_glass(*account, *secret_hash, *seconds, openers)
+                self.identities().seal_break_glass(*account, *secret_hash, *seconds, openers)
             }
             Command::ConsentToBreakGlass { account, secret_hash, consent } => {
-                self.consent_to_break_glass(*account, secret_hash, consent)
+                self.identities().consent_to_break_glass(*account, secret_hash, consent)
             }
             Command::RecordBreakGlassChange { session, change } => {
-                self.record_break_glass_change(session, change)
+                self.identities().record_break_glass_change(session, change)
             }
             Command::OpenBreakGlass { secret_hash, reason, session } => {
-                self.open_break_glass(secret_hash, reason, session)
+                self.identities().open_break_glass(secret_hash, reason, session)
             }
             Command::ImportMaterial { key, material, token, options } => {
-                self.import_material(*key, *material, token, options)
+                self.keys().import_material(*key, *material, token, options)
             }
             Command::DeleteImportedMaterial { key, material } => {
-                self.delete_imported_material(*key, *material)
+                self.keys().delete_imported_material(*key, *material)
             }
             Command::ExpireMaterial { key, material, valid_to } => {
-                self.expire_material(*key, *material, *valid_to)
+                self.keys().expire_material(*key, *material, *valid_to)
             }
             Command::RotateToStagedMaterial { key, without } => {
-                self.rotate_to_staged_material(*key, without)
+                self.keys().rotate_to_staged_material(*key, without)
             }
-            Command::SetDescription { key, description } => self.set_description(*key, description),
+            Command::SetDescription { key, description } => {
+                self.keys().set_description(*key, description)
+            }
             Command::SetEnabled { key, enabled } => self.set_enabled(*key, *enabled),
             Command::ScheduleDeletion { key, window_days } => {
                 self.schedule_deletion(*key, *window_days)
             }
-            Command::CancelDeletion { key } => self.cancel_deletion(*key),
-            Command::DeleteKey { key, date } => self.delete_key(*key, *date),
-            Command::Invite { id, valid_ms, by } => self.invite(*id, *valid_ms, by),
-            Command::UseInvitation { id, address, key } => self.use_invitation(id, address, *key),
-            Command::RecordDiskCounters { counters } => self.record_disk_counters(counters),
+            Command::CancelDeletion { key } => self.keys().cancel_deletion(*key),
+            Command::DeleteKey { key, date } => self.keys().delete_key(*key, *date),
+            Command::Invite { id, valid_ms, by } => self.cluster().invite(*id, *valid_ms, by),
+            Command::UseInvitation { id, address, key } => {
+                self.cluster().use_invitation(id, address, *key)
+            }
+            Command::RecordDiskCounters { counters } => {
+                self.cluster().record_disk_counters(counters)
+            }
             Command::Recover { history, lost } => self.recover(*history, lost),
-            Command::AdvanceClock { milliseconds } => self.advance_clock(*milliseconds),
+            Command::AdvanceClock { milliseconds } => self.cluster().advance_clock(*milliseconds),
             Command::CreateAlias { account, name, target } => {
-                self.create_alias(*account, name, *target)
+                self.keys().create_alias(*account, name, *target)
             }
             Command::UpdateAlias { account, name, target } => {
-                self.update_alias(*account, name, *target)
+                self.keys().update_alias(*account, name, *target)
             }
-            Command::DeleteAlias { account, name } => self.delete_alias(*account, name),
-            Command::Tag { key, tags } => self.tag(*key, tags),
-            Command::Untag { key, tag_keys } => self.untag(*key, tag_keys),
+            Command::DeleteAlias { account, name } => self.keys().delete_alias(*account, name),
+            Command::Tag { key, tags } => self.keys().tag(*key, tags),
+            Command::Untag { key, tag_keys } => self.keys().untag(*key, tag_keys),
             Command::EnableRotation { key, period_days } => {
-                self.enable_rotation(*key, *period_days)
+                self.keys().enable_rotation(*key, *period_days)
             }
-            Command::DisableRotation { key } => self.disable_rotation(*key),
+            Command::DisableRotation { key } => self.keys().disable_rotation(*key),
             Command::IntroduceMaterial { key, material, token, kind } => {
-                self.introduce_material(*key, *material, token, *kind)
+                self.keys().introduce_material(*key, *material, token, *kind)
             }
-            Command::ActivateMaterial { key, material } => self.activate_material(*key, *material),
+            Command::ActivateMaterial { key, material } => {
+                self.keys().activate_material(*key, *material)
+            }
             Command::CreatePrincipal { arn, kinds, certificate } => {
-                self.create_principal(arn, *kinds, certificate.as_ref())
+                self.certificates().create_principal(arn, *kinds, certificate.as_ref())
             }
             Command::AddCertificate { arn, serial, not_after } => {
-                self.add_certificate(arn, serial, *not_after)
+                self.certificates().add_certificate(arn, serial, *not_after)
             }
             Command::AddAuthority { fingerprint, certificate, added_by } => {
-                self.add_authority(*fingerprint, certificate, added_by)
+                self.certificates().add_authority(*fingerprint, certificate, added_by)
             }
-            Command::RemoveAuthority { fingerprint } => self.remove_authority(*fingerprint),
+            Command::RemoveAuthority { fingerprint } => {
+                self.certificates().remove_authority(*fingerprint)
+            }
             Command::SetPrincipalDisabled { arn, disabled } => {
-                self.set_principal_disabled(arn, *disabled)
+                self.identities().set_principal_disabled(arn, *disabled)
             }
-            Command::RevokeCertificate { arn, serial } => self.revoke_certificate(arn, serial),
+            Command::RevokeCertificate { arn, serial } => {
+                self.identities().revoke_certificate(arn, serial)
+            }
             Command::SetRootKinds(kinds) => {
-                self.put_root_kinds(kinds.clone());
+                self.cluster().put_root_kinds(kinds.clone());
                 DONE
             }
-            Command::RegisterRoot { root, node } => self.register_root(root, *node),
-            Command::RemoveRoot { root } => self.remove_registered_root(root),
-            Command::RemoveNodeRoots { node } => self.remove_node_roots(*node),
-            Command::AddDomainKey { sealed } => self.add_domain_key(sealed),
-            Command::AddRootCopy { domain_key, copy } => self.add_root_copy(*domain_key, copy),
-            Command::PutQuotas { quotas, profile } => self.put_quotas(quotas, *profile),
-            Command::DeleteQuota { name } => self.delete_quota(name),
-            Command::RecordQuotaUse { used } => self.record_quota_use(used),
-            Command::ActivateDomainKey { domain_key } => self.activate_domain_key(*domain_key),
-            Command::ReplicateKey { key, to, initial } => self.replicate_key(*key, to, initial),
-            Command::OfferPrimary { key, to, offer } => self.offer_primary(*key, to, *offer),
+            Command::RegisterRoot { root, node } => self.cluster().register_root(root, *node),
+            Command::RemoveRoot { root } => self.cluster().remove_registered_root(root),
+            Command::RemoveNodeRoots { node } => self.cluster().remove_node_roots(*node),
+            Command::AddDomainKey { sealed } => self.cluster().add_domain_key(sealed),
+            Command::AddRootCopy { domain_key, copy } => {
+                self.cluster().add_root_copy(*domain_key, copy)
+            }
+            Command::PutQuotas { quotas, profile } => self.quotas().put_quotas(quotas, *profile),
+            Command::DeleteQuota { name } => self.quotas().delete_quota(name),
+            Command::RecordQuotaUse { used } => self.quotas().record_quota_use(used),
+            Command::ActivateDomainKey { domain_key } => {
+                self.cluster().activate_domain_key(*domain_key)
+            }
+            Command::ReplicateKey { key, to, initial } => {
+                self.keys().replicate_key(*key, to, initial)
+            }
+            Command::OfferPrimary { key, to, offer } => self.keys().offer_primary(*key, to, *offer),
             Command::MergeFeed {
                 from,
                 cursor,
@@ -204,7 +231,7 @@ impl Tx<'_> {
                 access_keys,
                 entities,
                 version,
-            } => self.merge_feed(
+            } => self.replication().merge_feed(
                 from,
                 (cursor, *version),
                 keys,
@@ -213,45 +240,53 @@ impl Tx<'_> {
                 access_keys,
                 entities,
             ),
-            Command::FinalizeUpgrade { version, nodes } => self.finalize_upgrade(*version, nodes),
+            Command::FinalizeUpgrade { version, nodes } => {
+                self.cluster().finalize_upgrade(*version, nodes)
+            }
             Command::IssueCertificate { arn, create_as, certificate, by, holders } => {
-                self.issue_certificate(arn, *create_as, certificate, by, holders)
+                self.certificates().issue_certificate(arn, *create_as, certificate, by, holders)
             }
             Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds } => {
-                self.renew_certificate(arn, renewed, certificate, *lifetime_seconds)
+                self.certificates().renew_certificate(arn, renewed, certificate, *lifetime_seconds)
             }
-            Command::Promote { lost, keys } => self.promote(lost, keys),
-            Command::SetRegionKey { key } => self.set_region_key(key),
-            Command::AddRegion { peer } => self.add_region(peer),
-            Command::TrustRegion { region, trust } => self.trust_region(region, trust.as_ref()),
-            Command::RenewSecrets { from, renewals } => self.renew_secrets(from, renewals),
-            Command::ForgetRegion { region } => self.forget_region(region),
+            Command::Promote { lost, keys } => self.keys().promote(lost, keys),
+            Command::SetRegionKey { key } => self.links().set_region_key(key),
+            Command::AddRegion { peer } => self.replication().add_region(peer),
+            Command::TrustRegion { region, trust } => {
+                self.replication().trust_region(region, trust.as_ref())
+            }
+            Command::RenewSecrets { from, renewals } => {
+                self.identities().renew_secrets(from, renewals)
+            }
+            Command::ForgetRegion { region } => self.replication().forget_region(region),
             Command::BeginHistory { history } => {
                 self.put_history(*history);
                 self.note_new_history(HistoryCause::OldDisks);
                 DONE
             }
-            Command::ResolveOldestReconciliation { key } => self.resolve_reconciliation(*key, None),
+            Command::ResolveOldestReconciliation { key } => {
+                self.replication().resolve_reconciliation(*key, None)
+            }
             Command::ResolveReconciliation { key, epoch } => {
-                self.resolve_reconciliation(*key, Some(epoch))
+                self.replication().resolve_reconciliation(*key, Some(epoch))
             }
             Command::ApplyReconciliation { key, rotation, current } => {
-                self.apply_reconciliation(*key, *rotation, *current)
+                self.replication().apply_reconciliation(*key, *rotation, *current)
             }
             Command::RecordNodeCertificate { node, certificate } => {
-                self.record_node_certificate(*node, certificate)
+                self.cluster().record_node_certificate(*node, certificate)
             }
             Command::ReplaceAuthority { former, certificate, private_key } => {
-                self.replace_authority(former, certificate, private_key)
+                self.certificates().replace_authority(former, certificate, private_key)
             }
             Command::SetFormerPeerAuthorities { region, current, former } => {
-                self.set_former_peer_authorities(region, current, former)
+                self.certificates().set_former_peer_authorities(region, current, former)
             }
             Command::ReplacePeerAuthority { region, certificate } => {
-                self.replace_peer_authority(region, certificate)
+                self.certificates().replace_peer_authority(region, certificate)
             }
-            Command::CommitAuditHead(commit) => self.commit_audit_head(commit),
-            Command::RecordKeyUses { uses } => self.record_key_uses(uses),
+            Command::CommitAuditHead(commit) => self.records().commit_audit_head(commit),
+            Command::RecordKeyUses { uses } => self.keys().record_key_uses(uses),
             Command::CreateAccessKey {
                 id,
                 principal,
@@ -259,7 +294,7 @@ impl Tx<'_> {
                 replicated,
                 obtained_by,
                 ends_with,
-            } => self.create_access_key(
+            } => self.identities().create_access_key(
                 id,
                 principal,
                 secret,
@@ -267,35 +302,39 @@ impl Tx<'_> {
                 obtained_by,
                 ends_with.as_ref(),
             ),
-            Command::SetAccessKeyActive { id, active } => self.set_access_key_active(id, *active),
-            Command::DeleteAccessKey { id } => self.delete_access_key(id),
-            Command::RecordAccessKeyUses { uses } => self.record_access_key_uses(uses),
-            Command::SetBudget { scope, bytes } => self.set_budget(*scope, *bytes),
+            Command::SetAccessKeyActive { id, active } => {
+                self.identities().set_access_key_active(id, *active)
+            }
+            Command::DeleteAccessKey { id } => self.identities().delete_access_key(id),
+            Command::RecordAccessKeyUses { uses } => self.identities().record_access_key_uses(uses),
+            Command::SetBudget { scope, bytes } => self.budgets().set_budget(*scope, *bytes),
             Command::RemoveEndedRows { rows, delivered } => {
                 self.remove_ended_rows(rows, *delivered)
             }
             Command::ChangeNothing { reply } => Ok(reply.clone()),
-            Command::RecordBackup(record) => self.record_backup(record),
-            Command::StoreIssuerKeys(row) => self.store_issuer_keys(row),
+            Command::RecordBackup(record) => self.backups().record_backup(record),
+            Command::StoreIssuerKeys(row) => self.identities().store_issuer_keys(row),
             Command::KeyStore(command) => self.run_key_store_command(command),
-            Command::BeginFeedRun { id } => self.begin_feed_run(*id),
+            Command::BeginFeedRun { id } => self.links().begin_feed_run(*id),
             Command::AdoptHomeRows { from, rows, compared } => {
-                self.adopt_home_rows(from, rows, *compared)
+                self.replication().adopt_home_rows(from, rows, *compared)
             }
-            Command::DismissConflicts { count } => self.dismiss_conflicts(*count),
+            Command::DismissConflicts { count } => self.links().dismiss_conflicts(*count),
             Command::Backup(command) => self.run_backup_command(command),
-            Command::RetireNode { node } => self.retire_node(*node),
-            Command::AddFaultRule(rule) => self.add_fault_rule(rule),
-            Command::ClearFaultRules(id) => self.clear_fault_rules(id.as_deref()),
+            Command::RetireNode { node } => self.cluster().retire_node(*node),
+            Command::AddFaultRule(rule) => self.cluster().add_fault_rule(rule),
+            Command::ClearFaultRules(id) => self.cluster().clear_fault_rules(id.as_deref()),
             Command::Time(command) => self.run_time_command(*command),
-            Command::Secrets(command) => self.run_secrets_command(command),
+            Command::Secrets(command) => self.secrets().run_secrets_command(command),
             Command::SetRecoveryKey { public_key, authority } => {
-                self.set_recovery_key(public_key, authority)
+                self.cluster().set_recovery_key(public_key, authority)
             }
-            Command::RemoveRecoveryKey { public_key } => self.remove_recovery_key(public_key),
+            Command::RemoveRecoveryKey { public_key } => {
+                self.cluster().remove_recovery_key(public_key)
+            }
             Command::SetDeletionSecret { secret } => {
                 if self.state.deletion_secret().is_none() {
-                    self.put_deletion_secret(secret.clone());
+                    self.keys().put_deletion_secret(secret.clone());
                 }
                 DONE
             }

@@ -69,7 +69,35 @@ fn subject(command: &Command, before: &State, after: &State) -> Option<Subject> 
     })
 }
 
-impl Tx<'_> {
+impl State {
+    /// Returns the state on which a retry is authorized: this one, and the row that the call itself
+    /// has removed. Otherwise a retried deletion would find nothing to ask a policy about. If
+    /// another row has taken the name since, that one counts.
+    #[must_use]
+    pub fn with_removed_row(&self, receipt: &Receipt) -> Self {
+        let mut state = self.clone();
+        match &receipt.subject {
+            Subject::RemovedAlias(alias)
+                if self.alias(alias.account, &alias.name).is_none()
+                    && self.key(&alias.target).is_some() =>
+            {
+                state.index_alias(Arc::clone(alias));
+            }
+            Subject::RemovedGrant(grant) if self.grant(grant.key, grant.id).is_none() => {
+                state.index_grant(Arc::clone(grant));
+            }
+            Subject::RemovedEntity(entity) if !self.has_namesake(entity) => {
+                state.index_entity(Arc::clone(entity));
+            }
+            Subject::ClosedBreakGlass(key) => state.index_access_key(Arc::clone(key)),
+            Subject::Decided(approval) => state.recall_approval(approval),
+            _ => {}
+        }
+        state
+    }
+}
+
+impl Tx<'_, State> {
     /// Runs a command of a call, unless another attempt has made the call's change. A command that
     /// fails leaves no receipt, so that a retry tries again.
     pub(super) fn run_once(&mut self, attempt: &CallAttempt, command: &Command) -> Outcome {
@@ -81,13 +109,14 @@ impl Tx<'_> {
         }
         let before = self.state.clone();
         let reply = self.run_as_approved(attempt.id, command)?;
-        self.put_receipt(Receipt {
+        let receipt = Receipt {
             attempt: attempt.clone(),
             expires: Timestamp(self.date().0 + RETRY_WINDOW_MS),
             reply: reply.clone(),
             subject: subject(command, &before, self.state).unwrap_or(Subject::Nothing),
-        });
-        self.make_room_for(attempt);
+        };
+        self.retries().put_receipt(receipt);
+        self.retries().make_room_for(attempt);
         Ok(reply)
     }
 }

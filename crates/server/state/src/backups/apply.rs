@@ -8,8 +8,8 @@ use super::META_JOURNAL;
 use super::journal::{
     Confirmation, ENTRIES_KEPT, Journal, JournalEntry, JournalPosition, WaitingMaterial,
 };
+use crate::backups::BackupsPart;
 use crate::codec;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -20,24 +20,24 @@ fn waiting_row(row: &WaitingMaterial) -> Vec<u8> {
     codec::row_key(&(row.key, row.material))
 }
 
-impl Tx<'_> {
+impl Tx<'_, BackupsPart> {
     /// Makes the running command a change that jobs store without delay. Returns its number.
     pub(crate) fn await_this_change(&mut self) -> u64 {
-        let journal = Arc::make_mut(&mut self.state.backups.journal);
+        let journal = Arc::make_mut(&mut self.state.journal);
         journal.awaited = journal.changes.total + 1;
         journal.awaited
     }
 
     pub(crate) fn set_backup_rule(&mut self, is_required: bool) {
         self.await_this_change();
-        Arc::make_mut(&mut self.state.backups.journal).is_required = is_required;
+        Arc::make_mut(&mut self.state.journal).is_required = is_required;
         if !is_required {
             self.release_materials(u64::MAX);
         }
     }
 
     pub(crate) fn confirm(&mut self, &Confirmation { changes, materials, next }: &Confirmation) {
-        let mut journal = Journal::clone(&self.state.backups.journal);
+        let mut journal = Journal::clone(&self.state.journal);
         if changes <= journal.changes.stored || changes < journal.base {
             return;
         }
@@ -52,16 +52,16 @@ impl Tx<'_> {
     }
 
     fn release_materials(&mut self, stored: u64) {
-        for row in self.state.backups.waiting.clone().values().filter(|row| row.change <= stored) {
+        for row in self.state.waiting.clone().values().filter(|row| row.change <= stored) {
             self.batch.delete(Table::WaitingMaterials, waiting_row(row));
-            self.state.backups.waiting.remove_mut(&(row.key, row.material));
+            self.state.waiting.remove_mut(&(row.key, row.material));
         }
     }
 
     /// Begins the journal of a restored Region. All that it has so far comes from a backup.
     pub(crate) fn restore_journal(&mut self, is_required: bool) {
         if self.state.version() >= RegionVersion::JOURNAL {
-            let Journal { changes, materials, .. } = *self.state.backups.journal;
+            let Journal { changes, materials, .. } = *self.state.journal;
             let next = Timestamp(0);
             self.confirm(&Confirmation {
                 changes: changes.total,
@@ -75,7 +75,7 @@ impl Tx<'_> {
     /// Notes that the Region has all of these states. `record_change` writes the row.
     pub(crate) fn note_restored(&mut self, positions: impl Iterator<Item = JournalPosition>) {
         if self.state.version() >= RegionVersion::JOURNAL {
-            let restored = &mut Arc::make_mut(&mut self.state.backups.journal).restored;
+            let restored = &mut Arc::make_mut(&mut self.state.journal).restored;
             for position in positions {
                 restored.retain(|known| *known != position);
                 restored.push(position);
@@ -86,12 +86,12 @@ impl Tx<'_> {
 
     pub(crate) fn put_journal(&mut self, journal: Journal) {
         self.batch.put(Table::Meta, META_JOURNAL, codec::encode(&journal));
-        self.state.backups.journal = Arc::new(journal);
+        self.state.journal = Arc::new(journal);
     }
 
     pub(crate) fn put_waiting(&mut self, row: WaitingMaterial) {
         self.batch.put(Table::WaitingMaterials, waiting_row(&row), codec::encode(&row));
-        self.state.backups.waiting.insert_mut((row.key, row.material), row);
+        self.state.waiting.insert_mut((row.key, row.material), row);
     }
 
     pub(crate) fn put_journal_entry(&mut self, number: u64, entry: &JournalEntry) {
@@ -105,22 +105,22 @@ impl Tx<'_> {
     pub(crate) fn note_new_material(&mut self, key: KeyId, material: KeyMaterialId) {
         // `record_change` writes this row.
         let now = self.date();
-        Arc::make_mut(&mut self.state.backups.journal).materials.add(now);
+        Arc::make_mut(&mut self.state.journal).materials.add(now);
         self.await_backup_of(key, material);
     }
 
     /// Under the rule, lets a material wait until a job has stored the running command.
     pub(crate) fn await_backup_of(&mut self, key: KeyId, material: KeyMaterialId) {
-        if self.state.backups.journal.is_required {
+        if self.state.journal.is_required {
             let change = self.await_this_change();
             self.put_waiting(WaitingMaterial { key, material, change });
         }
     }
 }
 
-impl State {
+impl BackupsPart {
     /// Turns the backup rule on in a source of a restore, if it was on in `then`.
     pub(crate) fn keep_backup_rule(&mut self, then: &Self) {
-        Arc::make_mut(&mut self.backups.journal).is_required |= then.backups.journal.is_required;
+        Arc::make_mut(&mut self.journal).is_required |= then.journal.is_required;
     }
 }

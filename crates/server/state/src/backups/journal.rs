@@ -12,11 +12,11 @@ use serde::{Deserialize, Serialize};
 use super::META_JOURNAL;
 use super::reports::Retention;
 use super::stores::StoreRecord;
+use crate::backups::BackupsPart;
 use crate::cluster::{META_CLOCK, META_TIME};
 use crate::codec;
 use crate::ids::CallId;
 use crate::records::authors::AuthoredChange;
-use crate::state::State;
 use crate::store::{StoreSnapshot, Table};
 
 /// The number of entries that are kept. A job that is further behind takes a snapshot.
@@ -274,18 +274,17 @@ impl Journal {
     }
 }
 
-impl State {
+impl BackupsPart {
     /// Returns whether the backup rule keeps a material from encrypting and signing.
     #[must_use]
     #[inline]
     pub fn awaits_backup(&self, key: KeyId, material: &KeyMaterialId) -> bool {
-        !self.backups.waiting.is_empty() && self.backups.waiting.contains_key(&(key, *material))
+        !self.waiting.is_empty() && self.waiting.contains_key(&(key, *material))
     }
 
     /// Returns whether the backup rule keeps a new domain key from becoming the active one.
     #[must_use]
     pub fn domain_key_awaits_backup(&self) -> bool {
-        self.backups.journal.is_required
-            && self.backups.journal.changes.stored < self.backups.journal.domain_keys_changed
+        self.journal.is_required && self.journal.changes.stored < self.journal.domain_keys_changed
     }
 }

@@ -12,9 +12,9 @@ use serde::{Deserialize, Serialize};
 
 use super::META_LINEAGE;
 use super::journal::JournalPosition;
+use crate::backups::BackupsPart;
 use crate::codec;
 use crate::ids::HistoryId;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -125,24 +125,24 @@ fn thin(stretches: &mut Vec<Stretch>) {
     }
 }
 
-impl State {
+impl BackupsPart {
     /// Returns the rank of the state's history. `None` before Region version 18.
     #[must_use]
     pub fn rank(&self) -> Option<u64> {
-        self.backups.lineage.as_ref().map(|lineage| lineage.rank)
+        self.lineage.as_ref().map(|lineage| lineage.rank)
     }
 
     /// Returns the state's place in the order of a restore. `None` before Region version 18.
     #[must_use]
     pub fn precedence(&self) -> Option<Precedence> {
-        let StateLineage { rank, history, stretch, .. } = *self.backups.lineage.as_deref()?;
+        let StateLineage { rank, history, stretch, .. } = *self.lineage.as_deref()?;
         Some(Precedence { rank, number: self.journal().changes.total, history, stretch })
     }
 
     /// Returns where the state stands. `None` before Region version 11.
     #[must_use]
     pub fn place(&self) -> Option<Place> {
-        let (position, lineage) = (self.journal().head(), self.backups.lineage.as_deref());
+        let (position, lineage) = (self.journal().head(), self.lineage.as_deref());
         let history = lineage.map_or(self.history_id(), |it| it.history);
         let stretch = lineage.map(|it| it.stretch);
         (position.number > 0).then_some(Place { history, position, stretch })
@@ -172,7 +172,7 @@ impl State {
                     .iter()
                     .any(|it| it.history == place.history && it.last >= place.position.number)
         };
-        let lineage = self.backups.lineage.as_deref();
+        let lineage = self.lineage.as_deref();
         !self.includes(place)
             && lineage
                 .is_some_and(|it| !may_have_dropped(&it.past) && !may_have_dropped(&it.merged))
@@ -187,7 +187,7 @@ impl State {
     }
 
     pub(crate) fn read_trail_ends(&self) -> impl Iterator<Item = TrailEnd> + '_ {
-        self.backups.lineage.iter().flat_map(|lineage| lineage.trail_ends.iter().copied())
+        self.lineage.iter().flat_map(|lineage| lineage.trail_ends.iter().copied())
     }
 
     /// Returns whether both states have followed from the one at a place, and from no later one.
@@ -217,22 +217,22 @@ impl State {
     /// Returns the stretches that lead to this state, oldest first.
     fn line(&self) -> impl Iterator<Item = Stretch> + '_ {
         let (last, until) = (self.journal().changes.total, self.journal().stamp);
-        self.backups.lineage.iter().flat_map(move |lineage| {
+        self.lineage.iter().flat_map(move |lineage| {
             let own = Stretch { history: lineage.history, id: lineage.stretch, last, until };
             lineage.past.iter().copied().chain([own])
         })
     }
 
     fn merged_stretches(&self) -> impl Iterator<Item = Stretch> + '_ {
-        self.backups.lineage.iter().flat_map(|lineage| lineage.merged.iter().copied())
+        self.lineage.iter().flat_map(|lineage| lineage.merged.iter().copied())
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, BackupsPart> {
     /// Begins a stretch if the next change, which gets `mark`, has another writer or history than the last
     /// one.
     pub(crate) fn note_stretch(&mut self, mark: u64, writer: u64) {
-        let (history, known) = (self.state.history_id(), self.state.backups.lineage.as_deref());
+        let (history, known) = (self.state.history_id(), self.state.lineage.as_deref());
         if known.is_some_and(|it| (it.history, it.writer) == (history, writer)) {
             return;
         }
@@ -246,15 +246,15 @@ impl Tx<'_> {
 
     /// Raises the rank to at least `rank`.
     pub(crate) fn raise_rank(&mut self, rank: u64) {
-        if let Some(lineage) = self.state.backups.lineage.as_deref().filter(|it| it.rank < rank) {
+        if let Some(lineage) = self.state.lineage.as_deref().filter(|it| it.rank < rank) {
             self.put_lineage(StateLineage { rank, ..lineage.clone() });
         }
     }
 
     /// Notes that the Region has the keys and revocations of a state, and of those before it.
-    pub(crate) fn note_merged(&mut self, source: &State) {
+    pub(crate) fn note_merged(&mut self, source: &BackupsPart) {
         self.note_restored([source.journal().head()].into_iter());
-        let Some(mut lineage) = self.state.backups.lineage.as_deref().cloned() else { return };
+        let Some(mut lineage) = self.state.lineage.as_deref().cloned() else { return };
         let own: Vec<Stretch> = self.state.line().collect();
         for new in source.line() {
             let is_same = |it: &Stretch| (it.history, it.id) == (new.history, new.id);
@@ -269,7 +269,7 @@ impl Tx<'_> {
 
     /// Notes how far a restore has read trails, so that no later one disables the same keys again.
     pub(crate) fn note_trail_ends(&mut self, ends: impl Iterator<Item = TrailEnd>) {
-        let Some(mut lineage) = self.state.backups.lineage.as_deref().cloned() else { return };
+        let Some(mut lineage) = self.state.lineage.as_deref().cloned() else { return };
         for end in ends {
             lineage.trail_ends.retain(|it| *it != end);
             lineage.trail_ends.push(end);
@@ -280,7 +280,7 @@ impl Tx<'_> {
 
     pub(crate) fn put_lineage(&mut self, lineage: StateLineage) {
         self.batch.put(Table::Meta, META_LINEAGE, codec::encode(&lineage));
-        self.state.backups.lineage = Some(Arc::new(lineage));
+        self.state.lineage = Some(Arc::new(lineage));
     }
 }
 

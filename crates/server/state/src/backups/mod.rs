@@ -13,13 +13,15 @@ use std::sync::Arc;
 use keyward_model::{KeyId, KeyMaterialId};
 use rpds::RedBlackTreeMapSync;
 
-use self::journal::{Journal, WaitingMaterial};
-use self::lineage::StateLineage;
-use self::reports::{BackupRecord, Retention};
-use self::stores::StoreRecord;
+use self::journal::WaitingMaterial;
+pub use self::journal::{
+    Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
+};
+pub use self::lineage::{Place, Precedence, StateLineage, TrailEnd};
+pub use self::reports::{BackupRecord, InBackups, Retention};
+pub use self::stores::StoreRecord;
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the row with the last stored backup.
@@ -33,9 +35,10 @@ pub(crate) const META_RETENTIONS: &[u8] = b"retentions";
 /// Key of the row with what jobs have reported of their stores.
 pub(crate) const META_STORES: &[u8] = b"backup_stores";
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct BackupsPart {
+pub struct BackupsPart {
+    pub(crate) earlier: crate::records::RecordsPart,
     /// The last backup that a job has stored.
     last_backup: Option<Arc<BackupRecord>>,
     /// The end of the journal, and the backup rule.
@@ -52,39 +55,37 @@ impl BackupsPart {
     pub(crate) fn waiting(&self) -> &RedBlackTreeMapSync<(KeyId, KeyMaterialId), WaitingMaterial> {
         &self.waiting
     }
-}
 
-impl State {
     /// Returns the last backup that a job has stored.
     #[must_use]
     #[inline]
     pub fn last_backup(&self) -> &Option<Arc<BackupRecord>> {
-        &self.backups.last_backup
+        &self.last_backup
     }
 
     /// Returns the end of the journal, and the backup rule.
     #[must_use]
     #[inline]
     pub fn journal(&self) -> &Arc<Journal> {
-        &self.backups.journal
+        &self.journal
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
-    state.backups.last_backup = load_meta(store, META_LAST_BACKUP)?;
-    state.backups.journal = load_meta(store, META_JOURNAL)?.unwrap_or_default();
-    state.backups.lineage = load_meta(store, META_LINEAGE)?;
-    state.backups.retentions = load_meta(store, META_RETENTIONS)?.unwrap_or_default();
-    state.backups.stores = load_meta(store, META_STORES)?.unwrap_or_default();
+pub(crate) fn load(state: &mut BackupsPart, store: &dyn Store) -> io::Result<()> {
+    state.last_backup = load_meta(store, META_LAST_BACKUP)?;
+    state.journal = load_meta(store, META_JOURNAL)?.unwrap_or_default();
+    state.lineage = load_meta(store, META_LINEAGE)?;
+    state.retentions = load_meta(store, META_RETENTIONS)?.unwrap_or_default();
+    state.stores = load_meta(store, META_STORES)?.unwrap_or_default();
     load_table(store, Table::WaitingMaterials, |waiting: WaitingMaterial| {
-        state.backups.waiting.insert_mut((waiting.key, waiting.material), waiting);
+        state.waiting.insert_mut((waiting.key, waiting.material), waiting);
     })
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
-    for (key, _) in state.backups.waiting.keys() {
+pub(crate) fn check(state: &BackupsPart, found: &mut Found) {
+    for (key, _) in state.waiting.keys() {
         found.unless(
-            state.backups.journal.is_required,
+            state.journal.is_required,
             "key",
             key,
             "waits for a backup, and the backup rule is off",

@@ -7,9 +7,9 @@ use keyward_model::{PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{META_LAST_BACKUP, META_RETENTIONS};
+use crate::backups::BackupsPart;
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -60,27 +60,27 @@ pub enum InBackups {
     Until(Option<Timestamp>),
 }
 
-impl State {
+impl BackupsPart {
     /// Returns whether the stores hold a key that is deleted at `deleted`. All times are Region time.
     #[must_use]
     pub fn in_backups(&self, deleted: Timestamp, now: Timestamp) -> InBackups {
         let wall = Timestamp(deleted.0 - self.clock_offset_ms);
-        let holding = self.backups.retentions.values().filter(|store| store.oldest <= wall);
+        let holding = self.retentions.values().filter(|store| store.oldest <= wall);
         let ends = holding.map(|store| {
             // A store that should have dropped the key by now has no job that works.
             Some(Timestamp(deleted.0.checked_add(store.kept_ms?)?)).filter(|end| *end > now)
         });
         match ends.reduce(|one, other| Some(one?.max(other?))) {
             Some(end) => InBackups::Until(end),
-            None if self.backups.retentions.is_empty() => InBackups::Unknown,
+            None if self.retentions.is_empty() => InBackups::Unknown,
             None => InBackups::No,
         }
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, BackupsPart> {
     pub(crate) fn record_retention(&mut self, store: &str, retention: Retention) {
-        let mut all = BTreeMap::clone(&self.state.backups.retentions);
+        let mut all = BTreeMap::clone(&self.state.retentions);
         all.insert(store.to_owned(), retention);
         let stalest = all.iter().min_by_key(|(_, it)| it.reported).map(|(name, _)| name.clone());
         if let Some(stalest) = stalest.filter(|_| all.len() > STORES_MAX) {
@@ -91,11 +91,11 @@ impl Tx<'_> {
 
     pub(crate) fn put_retentions(&mut self, all: BTreeMap<String, Retention>) {
         self.batch.put(Table::Meta, META_RETENTIONS, codec::encode(&all));
-        self.state.backups.retentions = Arc::new(all);
+        self.state.retentions = Arc::new(all);
     }
 
     pub(crate) fn record_backup(&mut self, record: &BackupRecord) -> Outcome {
-        let earlier = self.state.backups.last_backup.as_ref().and_then(|last| last.audit_copied);
+        let earlier = self.state.last_backup.as_ref().and_then(|last| last.audit_copied);
         let audit_copied = record.audit_copied.or(earlier);
         self.put_last_backup(BackupRecord { audit_copied, ..record.clone() });
         DONE
@@ -103,6 +103,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_last_backup(&mut self, record: BackupRecord) {
         self.batch.put(Table::Meta, META_LAST_BACKUP, codec::encode(&record));
-        self.state.backups.last_backup = Some(Arc::new(record));
+        self.state.last_backup = Some(Arc::new(record));
     }
 }

@@ -10,9 +10,9 @@ use serde::{Deserialize, Serialize};
 use super::META_STORES;
 use super::journal::JournalPosition;
 use super::lineage::Place;
+use crate::backups::BackupsPart;
 use crate::codec;
 use crate::ids::HistoryId;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -35,11 +35,11 @@ pub struct StoreRecord {
     pub unmerged: Vec<(String, Place)>,
 }
 
-impl State {
+impl BackupsPart {
     /// Returns what the jobs have reported of their stores.
     #[must_use]
     pub fn store_records(&self) -> &[StoreRecord] {
-        &self.backups.stores
+        &self.stores
     }
 
     /// Returns the stores that have lost their backups.
@@ -61,7 +61,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, BackupsPart> {
     pub(crate) fn record_store(&mut self, record: &StoreRecord, passed: &[JournalPosition]) {
         let mut all = self.state.store_records().to_vec();
         // A restore from one store must know of the others.
@@ -87,6 +87,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_store_records(&mut self, all: Vec<StoreRecord>) {
         self.batch.put(Table::Meta, META_STORES, codec::encode(&all));
-        self.state.backups.stores = Arc::new(all);
+        self.state.stores = Arc::new(all);
     }
 }

@@ -11,9 +11,9 @@ use keyward_model::{AccountId, KmsError, RegionVersion};
 use serde::{Deserialize, Serialize};
 
 use super::META_BUDGETS;
+use crate::budgets::BudgetsPart;
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -64,29 +64,27 @@ impl BudgetUse {
     }
 }
 
-impl State {
+impl BudgetsPart {
     /// Returns the budget that applies to a scope, and its use.
     #[must_use]
     pub fn budget(&self, scope: BudgetScope) -> BudgetUse {
-        let set = |scope| self.budgets.limits.bytes.get(&scope).copied();
+        let set = |scope| self.limits.bytes.get(&scope).copied();
         let of_each = set(BudgetScope::EachAccount).unwrap_or(ACCOUNT_BUDGET_BYTES_DEFAULT);
         let (used, default) = match scope {
-            BudgetScope::Region => (self.budgets.footprint.total(), REGION_BUDGET_BYTES_DEFAULT),
+            BudgetScope::Region => (self.footprint.total(), REGION_BUDGET_BYTES_DEFAULT),
             BudgetScope::EachAccount => (0, of_each),
-            BudgetScope::Account(account) => (self.budgets.footprint.of(account), of_each),
+            BudgetScope::Account(account) => (self.footprint.of(account), of_each),
         };
         BudgetUse { used, limit: set(scope).unwrap_or(default), is_set: set(scope).is_some() }
     }
 
     /// Returns the budgets of the accounts that have rows or a budget of their own.
     pub fn account_budgets(&self) -> impl Iterator<Item = (AccountId, BudgetUse)> {
-        let without_rows = self.budgets.limits.bytes.keys().filter_map(|scope| match scope {
-            BudgetScope::Account(account) if self.budgets.footprint.of(*account) == 0 => {
-                Some(*account)
-            }
+        let without_rows = self.limits.bytes.keys().filter_map(|scope| match scope {
+            BudgetScope::Account(account) if self.footprint.of(*account) == 0 => Some(*account),
             _ => None,
         });
-        let accounts = self.budgets.footprint.accounts().chain(without_rows);
+        let accounts = self.footprint.accounts().chain(without_rows);
         accounts.map(|account| (account, self.budget(BudgetScope::Account(account))))
     }
 
@@ -102,7 +100,7 @@ impl State {
             )));
         }
         let is_new = matches!(scope, BudgetScope::Account(_)) && !self.budget(scope).is_set;
-        if is_new && self.budgets.limits.bytes.len() >= BUDGETS_MAX {
+        if is_new && self.limits.bytes.len() >= BUDGETS_MAX {
             return Err(KmsError::limit_exceeded(format!(
                 "the Region has {BUDGETS_MAX} budgets, the most allowed: reset some, or raise that \
                  of each account"
@@ -132,10 +130,10 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, BudgetsPart> {
     /// Gives each account, and the Region, at least twice what it uses when budgets begin to apply.
     pub(crate) fn make_room_for_present_rows(&mut self) {
-        let accounts = self.state.budgets.footprint.accounts().map(BudgetScope::Account);
+        let accounts = self.state.footprint.accounts().map(BudgetScope::Account);
         let raised = accounts.chain([BudgetScope::Region]).filter_map(|scope| {
             let budget = self.state.budget(scope);
             (2 * budget.used > budget.limit).then_some((scope, 2 * budget.used))
@@ -148,7 +146,7 @@ impl Tx<'_> {
 
     pub(crate) fn set_budget(&mut self, scope: BudgetScope, bytes: Option<u64>) -> Outcome {
         self.state.check_budget(scope, bytes)?;
-        let mut budgets = Budgets::clone(&self.state.budgets.limits);
+        let mut budgets = Budgets::clone(&self.state.limits);
         match bytes {
             Some(bytes) => budgets.bytes.insert(scope, bytes),
             None => budgets.bytes.remove(&scope),
@@ -159,6 +157,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_budgets(&mut self, budgets: Budgets) {
         self.batch.put(Table::Meta, META_BUDGETS, codec::encode(&budgets));
-        self.state.budgets.limits = Arc::new(budgets);
+        self.state.limits = Arc::new(budgets);
     }
 }

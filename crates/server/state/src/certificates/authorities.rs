@@ -12,35 +12,35 @@ use keyward_model::limits::AUTHORITIES_MAX;
 use keyward_model::{ErrorCode, KmsError, RegionVersion};
 
 use super::rows::{AuthorityHolders, OutsideAuthority};
+use crate::certificates::CertificatesPart;
 use crate::codec;
 use crate::identities::holders::Holders;
 use crate::ids::{Fingerprint, HomeId};
 use crate::links::feed::FeedRef;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
-impl State {
+impl CertificatesPart {
     pub(super) fn index_authority(&mut self, row: Arc<OutsideAuthority>) {
         let slot = (row.fingerprint, row.home_id);
-        if let Some(old) = self.certificates.authorities.get(&slot) {
-            self.links.remove_from_feed(old.feed_index);
+        if let Some(old) = self.authorities.get(&slot) {
+            self.earlier.remove_from_feed(old.feed_index);
         }
-        self.links.add_to_feed(row.feed_index, FeedRef::Authority(slot.0, slot.1));
-        Arc::make_mut(&mut self.certificates.authorities).insert(slot, row);
+        self.earlier.add_to_feed(row.feed_index, FeedRef::Authority(slot.0, slot.1));
+        Arc::make_mut(&mut self.authorities).insert(slot, row);
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, CertificatesPart> {
     /// Stores the authority as the latest change in this Region's feed.
     pub(crate) fn publish_authority(&mut self, mut row: OutsideAuthority) {
         let known = self.state.authority(&row.fingerprint, &self.state.region_id());
         let was_trusted = known.is_some_and(|it| it.home_id == row.home_id && it.is_trusted());
         if was_trusted && !row.is_trusted() && self.state.version() >= RegionVersion::GUARDS {
             // Any of them may have been given with a certificate of this authority.
-            self.revoke_approvals(|_| true);
-            self.remove_invitations(|_| true);
+            self.identities().revoke_approvals(|_| true);
+            self.cluster().remove_invitations(|_| true);
         }
         row.feed_index = self.state.feed_head() + 1;
         row.changed_at = self.now;
@@ -107,7 +107,7 @@ impl Tx<'_> {
             let mut row = OutsideAuthority::clone(&row);
             // Count the removal even if the authority is removed already. Its home Region may have
             // trusted it again since, and this Region may not have received that yet.
-            self.count_disabling(&mut row.removal_counts);
+            self.identities().count_disabling(&mut row.removal_counts);
             self.publish_authority(row);
         }
         DONE
@@ -129,7 +129,11 @@ impl Tx<'_> {
             row.removal_counts.clear();
             row.holders = AuthorityHolders::default();
         }
-        self.merge_disable_counts(&mut row.removal_counts, &update.removal_counts, from_home);
+        self.identities().merge_disable_counts(
+            &mut row.removal_counts,
+            &update.removal_counts,
+            from_home,
+        );
         if from_home {
             row.created = update.created;
         }

@@ -5,10 +5,10 @@ use std::sync::Arc;
 use keyward_model::{PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
+use crate::certificates::CertificatesPart;
 use crate::codec;
 use crate::identities::holders::Holders;
 use crate::identities::rows::Principal;
-use crate::state::State;
 
 /// Where a family comes from. The row stays while a certificate of the family is on record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -27,14 +27,14 @@ pub struct CertificateFamily {
     pub holders: Holders,
 }
 
-impl State {
+impl CertificatesPart {
     /// Returns the families of a principal of this Region whose origin is known. It is unknown for
     /// certificates from before Region version 4, and for those that were issued on a node's host.
     pub fn certificate_families<'a>(
         &'a self,
         principal: &'a PrincipalArn,
     ) -> impl Iterator<Item = &'a Arc<CertificateFamily>> {
-        let rows = self.certificates.families.range((principal.clone(), Vec::new())..);
+        let rows = self.families.range((principal.clone(), Vec::new())..);
         rows.map(|(_, family)| family).take_while(move |family| family.principal == *principal)
     }
 
@@ -42,11 +42,11 @@ impl State {
     #[must_use]
     pub fn family_of(&self, principal: &Principal, serial: &[u8]) -> Option<&CertificateFamily> {
         let first = principal.certificates.get(serial)?.family_or(serial).to_vec();
-        self.certificates.families.get(&(principal.arn.clone(), first)).map(|family| &**family)
+        self.families.get(&(principal.arn.clone(), first)).map(|family| &**family)
     }
 
     pub(super) fn index_certificate_family(&mut self, family: CertificateFamily) {
         let slot = (family.principal.clone(), family.serial.clone());
-        self.certificates.families.insert_mut(slot, Arc::new(family));
+        self.families.insert_mut(slot, Arc::new(family));
     }
 }

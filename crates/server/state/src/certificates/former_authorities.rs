@@ -14,6 +14,7 @@ use keyward_sealed::SealedToken;
 
 use super::META_FORMER_AUTHORITIES;
 use super::rows::FormerAuthority;
+use crate::certificates::CertificatesPart;
 use crate::cluster::rows::RegionFacts;
 use crate::codec;
 use crate::links::bounds::check_authority_size;
@@ -25,7 +26,7 @@ use crate::tx::Tx;
 /// How long a replaced authority is kept: as long as the longest certificate of a caller is valid.
 const FORMER_KEPT_MS: i64 = 398 * Timestamp::DAY_MS;
 
-impl Tx<'_> {
+impl Tx<'_, CertificatesPart> {
     pub(crate) fn replace_authority(
         &mut self,
         former: &[u8],
@@ -43,7 +44,7 @@ impl Tx<'_> {
             &facts.ca_certificate,
             Some(&facts.ca_private_key),
         );
-        self.put_region(RegionFacts {
+        self.cluster().put_region(RegionFacts {
             ca_certificate: certificate.to_vec(),
             ca_private_key: private_key.clone(),
             has_retired: false,
@@ -57,11 +58,12 @@ impl Tx<'_> {
         region: &Region,
         certificate: &[u8],
     ) -> Outcome {
-        let peer = PeerRegion::clone(self.linked_region(region)?);
+        let peer = PeerRegion::clone(self.state.linked_region(region)?);
         check_authority_size(region, certificate)?;
         if peer.ca_certificate != certificate {
             self.keep_former_authority(peer.region_id, &peer.ca_certificate, None);
-            self.put_peer_region(PeerRegion { ca_certificate: certificate.to_vec(), ..peer });
+            self.links()
+                .put_peer_region(PeerRegion { ca_certificate: certificate.to_vec(), ..peer });
         }
         DONE
     }
@@ -72,7 +74,7 @@ impl Tx<'_> {
         current: &[u8],
         former: &[Vec<u8>],
     ) -> Outcome {
-        let peer = self.linked_region(region)?;
+        let peer = self.state.linked_region(region)?;
         if former.len() > FORMER_AUTHORITIES_MAX {
             return Err(KmsError::validation(format!(
                 "{region} lists {} former authorities: at most {FORMER_AUTHORITIES_MAX} are allowed",
@@ -82,7 +84,7 @@ impl Tx<'_> {
         former.iter().try_for_each(|certificate| check_authority_size(region, certificate))?;
         // Otherwise the list is outdated, and a removed node may have sent it.
         if peer.ca_certificate == current {
-            let mut all = BTreeMap::clone(&self.state.certificates.former_authorities);
+            let mut all = BTreeMap::clone(&self.state.former_authorities);
             let row = |certificate: &Vec<u8>| FormerAuthority {
                 certificate: certificate.clone(),
                 private_key: None,
@@ -100,7 +102,7 @@ impl Tx<'_> {
         certificate: &[u8],
         key: Option<&SealedToken>,
     ) {
-        let mut all = BTreeMap::clone(&self.state.certificates.former_authorities);
+        let mut all = BTreeMap::clone(&self.state.former_authorities);
         let former = all.entry(region).or_default();
         let now = self.now;
         // After a jump of the clocks, the stamp stays ahead.
@@ -124,6 +126,6 @@ impl Tx<'_> {
         former: BTreeMap<[u8; 16], Vec<FormerAuthority>>,
     ) {
         self.batch.put(Table::Meta, META_FORMER_AUTHORITIES, codec::encode(&former));
-        self.state.certificates.former_authorities = Arc::new(former);
+        self.state.former_authorities = Arc::new(former);
     }
 }

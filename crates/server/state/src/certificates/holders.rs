@@ -6,12 +6,13 @@ use keyward_model::PrincipalArn;
 
 use super::families::CertificateFamily;
 use super::rows::OutsideAuthority;
+use crate::certificates::CertificatesPart;
 use crate::identities::approval::ApprovalRule;
 use crate::identities::holders::Holders;
 use crate::identities::session::PrincipalRef;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, CertificatesPart> {
     /// Counts the present certificates of operators, and of the approvers of a rule that is being
     /// switched on, as those of separate people. Somebody had to obtain them alone.
     pub(crate) fn separate_approvers(&mut self, rule: &ApprovalRule) {

@@ -6,6 +6,7 @@ use keyward_model::limits::{CERTIFICATES_PER_PRINCIPAL_MAX, PRINCIPALS_MAX};
 use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, RegionVersion, Timestamp};
 
 use super::families::CertificateFamily;
+use crate::certificates::CertificatesPart;
 use crate::codec;
 use crate::identities::built_in::policies_of_kinds;
 use crate::identities::entity::Entity;
@@ -16,7 +17,7 @@ use crate::outcome::{DONE, Outcome};
 use crate::store::Table;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, CertificatesPart> {
     pub(crate) fn issue_certificate(
         &mut self,
         arn: &PrincipalArn,
@@ -52,7 +53,7 @@ impl Tx<'_> {
         serial: &[u8],
         not_after: Timestamp,
     ) -> Outcome {
-        let principal = self.known_principal(arn)?;
+        let principal = self.state.known_principal(arn)?;
         self.record_certificate(principal, serial, CertificateRecord::first(not_after))
     }
 
@@ -63,7 +64,7 @@ impl Tx<'_> {
         (serial, not_after): &(Vec<u8>, Timestamp),
         lifetime_seconds: Option<u32>,
     ) -> Outcome {
-        let mut principal = self.known_principal(arn)?;
+        let mut principal = self.state.known_principal(arn)?;
         // The revocation can have been committed after the caller was authenticated.
         let valid =
             principal.certificates.get(renewed).filter(|one| !one.revoked && !one.superseded);
@@ -128,7 +129,7 @@ impl Tx<'_> {
             )));
         }
         self.remove_ended_families(&principal);
-        self.publish_principal(principal);
+        self.identities().publish_principal(principal);
         DONE
     }
 
@@ -144,7 +145,7 @@ impl Tx<'_> {
             .collect();
         for slot in ended {
             self.batch.delete(Table::CertificateFamilies, codec::row_key(&slot));
-            self.state.certificates.families.remove_mut(&slot);
+            self.state.families.remove_mut(&slot);
         }
     }
 
@@ -155,7 +156,7 @@ impl Tx<'_> {
         certificate: Option<&(Vec<u8>, Timestamp)>,
     ) -> Outcome {
         if self.state.is_deleted(&self.state.region_id(), arn) && !kinds.is_local() {
-            self.insert_entity(Entity::of_principal(arn, policies_of_kinds(kinds)))?;
+            self.identities().insert_entity(Entity::of_principal(arn, policies_of_kinds(kinds)))?;
             return certificate
                 .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
         }
@@ -165,7 +166,7 @@ impl Tx<'_> {
                 format!("principal {arn} already exists"),
             ));
         }
-        if self.state.identities.principals().size() >= PRINCIPALS_MAX && !kinds.is_local() {
+        if self.state.principal_rows().size() >= PRINCIPALS_MAX && !kinds.is_local() {
             return Err(KmsError::new(
                 ErrorCode::LimitExceededException,
                 format!("the Region has {PRINCIPALS_MAX} principals, the most allowed"),
@@ -174,7 +175,10 @@ impl Tx<'_> {
         if arn.kind() == EntityKind::Service && self.state.version() >= RegionVersion::GUARDS {
             // The entity precedes the principal in the feed, so no Region knows it without limits.
             let service = Entity::of_principal(arn, policies_of_kinds(kinds));
-            self.insert_entity(Entity { service_scope: Some(ServiceScope::default()), ..service })?;
+            self.identities().insert_entity(Entity {
+                service_scope: Some(ServiceScope::default()),
+                ..service
+            })?;
             return certificate
                 .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
         }
@@ -182,7 +186,7 @@ impl Tx<'_> {
             .map(|(serial, not_after)| (serial.clone(), CertificateRecord::first(*not_after)))
             .into_iter()
             .collect::<BTreeMap<_, _>>();
-        self.publish_principal(Principal {
+        let principal = Principal {
             arn: arn.clone(),
             kinds,
             disable_counts: BTreeMap::new(),
@@ -190,7 +194,8 @@ impl Tx<'_> {
             certificates,
             feed_index: 0,
             changed_at: self.now,
-        });
+        };
+        self.identities().publish_principal(principal);
         DONE
     }
 }

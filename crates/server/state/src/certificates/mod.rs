@@ -15,12 +15,11 @@ use std::sync::Arc;
 use keyward_model::PrincipalArn;
 use rpds::RedBlackTreeMapSync;
 
-use self::families::CertificateFamily;
-use self::rows::{FormerAuthority, OutsideAuthority};
+pub use self::families::CertificateFamily;
+pub use self::rows::{AuthorityHolders, FormerAuthority, OutsideAuthority};
 use crate::ids::Fingerprint;
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the row with the replaced certificate authorities.
@@ -32,9 +31,10 @@ const META_FORMER_AUTHORITIES: &[u8] = b"former_authorities";
 /// `BTreeMap`, because reading a range of it allocates nothing.
 type Authorities = BTreeMap<(Fingerprint, [u8; 16]), Arc<OutsideAuthority>>;
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct CertificatesPart {
+pub struct CertificatesPart {
+    pub(crate) earlier: crate::identities::IdentitiesPart,
     /// Replaced certificate authorities by the id of their Region, oldest first.
     former_authorities: Arc<BTreeMap<[u8; 16], Vec<FormerAuthority>>>,
     families: RedBlackTreeMapSync<(PrincipalArn, Vec<u8>), Arc<CertificateFamily>>,
@@ -43,29 +43,26 @@ pub(crate) struct CertificatesPart {
 }
 
 impl CertificatesPart {
-    pub(crate) fn authorities(&self) -> &Authorities {
+    pub(crate) fn authority_rows(&self) -> &Authorities {
         &self.authorities
     }
-}
 
-impl State {
     /// Returns the replaced certificate authorities by the id of their Region, oldest first.
     #[must_use]
     #[inline]
     pub fn former_authorities(&self) -> &Arc<BTreeMap<[u8; 16], Vec<FormerAuthority>>> {
-        &self.certificates.former_authorities
+        &self.former_authorities
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
-    state.certificates.former_authorities =
-        load_meta(store, META_FORMER_AUTHORITIES)?.unwrap_or_default();
+pub(crate) fn load(state: &mut CertificatesPart, store: &dyn Store) -> io::Result<()> {
+    state.former_authorities = load_meta(store, META_FORMER_AUTHORITIES)?.unwrap_or_default();
     load_table(store, Table::CertificateFamilies, |row| state.index_certificate_family(row))?;
     load_table(store, Table::Authorities, |row| state.index_authority(Arc::new(row)))
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
-    for (arn, _) in state.certificates.families.keys() {
+pub(crate) fn check(state: &CertificatesPart, found: &mut Found) {
+    for (arn, _) in state.families.keys() {
         found.unless(
             state.principal(arn).is_some(),
             "principal",

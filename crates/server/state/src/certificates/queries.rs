@@ -4,17 +4,17 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::rows::OutsideAuthority;
+use crate::certificates::CertificatesPart;
 use crate::identities::ancestor::Credential;
 use crate::identities::rows::DisableCount;
 use crate::identities::session::PrincipalRef;
 use crate::ids::{Fingerprint, HistoryId};
-use crate::state::State;
 
 fn total(counts: &BTreeMap<HistoryId, DisableCount>) -> u64 {
     counts.values().map(|count| count.total).fold(0, u64::saturating_add)
 }
 
-impl State {
+impl CertificatesPart {
     /// Returns how often a principal and its credential were ever disabled. `None` if one of them
     /// is deleted, disabled or revoked now. Allocates nothing.
     #[must_use]
@@ -50,7 +50,7 @@ impl State {
         fingerprint: &Fingerprint,
         home_id: &[u8; 16],
     ) -> Option<&Arc<OutsideAuthority>> {
-        self.certificates.authorities.get(&(*fingerprint, *home_id))
+        self.authorities.get(&(*fingerprint, *home_id))
     }
 
     /// Returns the outside authority with that fingerprint, once for each Region that added it.
@@ -58,15 +58,14 @@ impl State {
         &self,
         fingerprint: &Fingerprint,
     ) -> impl Iterator<Item = &Arc<OutsideAuthority>> {
-        self.certificates
-            .authorities
+        self.authorities
             .range((*fingerprint, [0; 16])..=(*fingerprint, [0xff; 16]))
             .map(|(_, authority)| authority)
     }
 
     /// Returns all outside authorities, including removed ones.
     pub fn authorities(&self) -> impl Iterator<Item = &Arc<OutsideAuthority>> {
-        self.certificates.authorities.values()
+        self.authorities.values()
     }
 
     /// Whether this Region trusts the authority.

@@ -10,11 +10,11 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::Purpose;
 use super::{META_CLOCK, META_OFFSET, META_TIME};
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::outcome::{Outcome, Reply};
-use crate::state::State;
 use crate::store::Table;
-use crate::tx::Tx;
+use crate::tx::{Tx, Uses};
 
 /// How long a gap is in doubt: the shortest waiting period of KMS.
 const DOUBT_MS: i64 = 7 * Timestamp::DAY_MS;
@@ -133,7 +133,7 @@ impl Clock {
     }
 }
 
-impl State {
+impl ClusterPart {
     /// Returns the date of the last command.
     #[must_use]
     pub fn date(&self) -> Timestamp {
@@ -147,14 +147,27 @@ impl State {
         let passed = date.0.saturating_sub(self.date().0).max(0);
         date.max(Timestamp(self.time.0.saturating_add(passed - passed / 2)))
     }
+
+    /// Rejects a command of a node that had not learned of a return yet.
+    pub(crate) fn check_made_at(&self, date: Timestamp) -> Result<(), KmsError> {
+        match self.clock.returned {
+            Some(now) if date.0.saturating_sub(now.0) > NODE_AHEAD_MS_MAX => Err(KmsError::new(
+                ErrorCode::DependencyTimeoutException,
+                "Region time has just been corrected, and nothing was done: try again",
+            )),
+            _ => Ok(()),
+        }
+    }
 }
 
-impl Tx<'_> {
+impl<P: Uses<ClusterPart>> Tx<'_, P> {
     /// Returns the date of this command.
     pub(crate) fn date(&self) -> Timestamp {
-        self.state.clock.returned.unwrap_or(self.now)
+        self.state.part().clock.returned.unwrap_or(self.now)
     }
+}
 
+impl Tx<'_, ClusterPart> {
     pub(crate) fn put_times(&mut self, date: Timestamp, stamp: Timestamp) {
         self.put_time(stamp);
         if self.state.clock.returned.is_some() {
@@ -164,20 +177,9 @@ impl Tx<'_> {
         }
     }
 
-    /// Rejects a command of a node that had not learned of a return yet.
-    pub(crate) fn check_made_at(&self, date: Timestamp) -> Result<(), KmsError> {
-        match self.state.clock.returned {
-            Some(now) if date.0.saturating_sub(now.0) > NODE_AHEAD_MS_MAX => Err(KmsError::new(
-                ErrorCode::DependencyTimeoutException,
-                "Region time has just been corrected, and nothing was done: try again",
-            )),
-            _ => Ok(()),
-        }
-    }
-
     pub(crate) fn put_clock(&mut self, clock: Clock) {
         self.batch.put(Table::Meta, META_CLOCK, codec::encode(&clock));
-        self.state.cluster.rows.clock = Arc::new(clock);
+        self.state.rows.clock = Arc::new(clock);
     }
 
     pub(crate) fn advance_clock(&mut self, milliseconds: i64) -> Outcome {
@@ -207,12 +209,12 @@ impl Tx<'_> {
 
     pub(crate) fn put_time(&mut self, time: Timestamp) {
         self.batch.put(Table::Meta, META_TIME, codec::encode(&time));
-        self.state.cluster.rows.time = time;
+        self.state.rows.time = time;
     }
 
     pub(crate) fn put_clock_offset(&mut self, milliseconds: i64) {
         self.batch.put(Table::Meta, META_OFFSET, codec::encode(&milliseconds));
-        self.state.cluster.rows.clock_offset_ms = milliseconds;
+        self.state.rows.clock_offset_ms = milliseconds;
     }
 }
 

@@ -8,6 +8,7 @@ use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::META_FAULT_RULES;
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::outcome::{Outcome, Reply};
 use crate::store::Table;
@@ -113,7 +114,7 @@ impl FaultRules {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn add_fault_rule(&mut self, rule: &Arc<FaultRule>) -> Outcome {
         let all: Vec<_> =
             self.state.fault_rules.active(rule.added).chain([rule]).cloned().collect();
@@ -138,7 +139,7 @@ impl Tx<'_> {
 
     pub(crate) fn put_fault_rules(&mut self, rules: FaultRules) {
         self.batch.put(Table::Meta, META_FAULT_RULES, codec::encode(&rules));
-        self.state.cluster.rows.fault_rules = Arc::new(rules);
+        self.state.rows.fault_rules = Arc::new(rules);
     }
 }
 
@@ -164,8 +165,9 @@ mod tests {
             added,
             expires,
         };
-        let mut tx = Tx { state: &mut State::default(), batch: &mut Batch::default(), now: added };
-        tx.add_fault_rule(&Arc::new(rule)).unwrap();
+        let (state, batch) = (&mut crate::State::default(), &mut Batch::default());
+        let mut tx = Tx::new(state, batch, added);
+        tx.cluster().add_fault_rule(&Arc::new(rule)).unwrap();
         assert_eq!([added, expires].map(|at| tx.state.fault_rules.active(at).count()), [1, 0]);
         tx.run_time_command(TimeCommand::Return).unwrap();
         assert_eq!(tx.state.fault_rules.active(added).count(), 0);

@@ -7,9 +7,9 @@ use keyward_model::{KeyId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{META_HISTORY, META_HISTORY_START};
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::ids::HistoryId;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -57,7 +57,7 @@ pub struct HistoryStart {
     pub parent: Option<(HistoryId, Timestamp)>,
 }
 
-impl State {
+impl ClusterPart {
     /// Returns whether the Region is a copy that was restored only to test a backup.
     #[must_use]
     pub fn is_rehearsal(&self) -> bool {
@@ -65,14 +65,14 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn put_history_start(&mut self, start: HistoryStart) {
         self.batch.put(Table::Meta, META_HISTORY_START, codec::encode(&start));
-        self.state.cluster.rows.history_start = Some(Arc::new(start));
+        self.state.rows.history_start = Some(Arc::new(start));
     }
 
     pub(crate) fn put_history_id(&mut self, history: [u8; 16]) {
         self.batch.put(Table::Meta, META_HISTORY, codec::encode(&history));
-        self.state.cluster.rows.history = Some(history);
+        self.state.rows.history = Some(history);
     }
 }

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::META_REGION;
 use super::rows::{Purpose, RegionFacts, Timers};
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::ids::Fingerprint;
 use crate::store::Table;
@@ -49,9 +50,9 @@ pub struct Initialization {
     pub recovery_key: Option<Vec<u8>>,
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn put_region(&mut self, facts: RegionFacts) {
         self.batch.put(Table::Meta, META_REGION, codec::encode(&facts));
-        self.state.cluster.rows.region = Some(Arc::new(facts));
+        self.state.rows.region = Some(Arc::new(facts));
     }
 }

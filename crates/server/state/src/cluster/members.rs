@@ -7,10 +7,10 @@ use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason, RegionVer
 
 use super::rows::{DiskCounter, Invitation, InvitationId, RegionFacts};
 use super::{META_COUNTERS, META_LOST};
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome, Reply};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -19,7 +19,7 @@ const INVITATIONS_MAX: usize = 1000;
 /// How long an expired invitation is kept, so that a late node learns why it is rejected.
 const INVITATION_KEPT_MS: i64 = 7 * Timestamp::DAY_MS;
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn invite(&mut self, id: InvitationId, valid_ms: i64, by: &PrincipalArn) -> Outcome {
         let oldest_expiry = self.date().0 - INVITATION_KEPT_MS;
         self.remove_invitations(|one| one.expires.0 < oldest_expiry);
@@ -136,7 +136,7 @@ impl Tx<'_> {
     }
 
     /// A node that has retired from a merged state knows the key of the restored authority too.
-    pub(crate) fn keep_retirements(&mut self, later: &State) {
+    pub(crate) fn keep_retirements(&mut self, later: &ClusterPart) {
         if let (Some(own), Some(later)) = (self.state.region.clone(), &later.region)
             && later.has_retired
             && later.ca_certificate == own.ca_certificate
@@ -148,21 +148,21 @@ impl Tx<'_> {
 
     pub(crate) fn put_invitation(&mut self, invitation: Invitation) {
         self.batch.put(Table::Invitations, invitation.id, codec::encode(&invitation));
-        Arc::make_mut(&mut self.state.cluster.rows.invitations).insert(invitation.id, invitation);
+        Arc::make_mut(&mut self.state.rows.invitations).insert(invitation.id, invitation);
     }
 
     fn remove_invitation(&mut self, id: &InvitationId) {
         self.batch.delete(Table::Invitations, *id);
-        Arc::make_mut(&mut self.state.cluster.rows.invitations).remove(id);
+        Arc::make_mut(&mut self.state.rows.invitations).remove(id);
     }
 
     pub(crate) fn put_counters(&mut self, counters: BTreeMap<NodeId, DiskCounter>) {
         self.batch.put(Table::Meta, META_COUNTERS, codec::encode(&counters));
-        self.state.cluster.rows.counters = Arc::new(counters);
+        self.state.rows.counters = Arc::new(counters);
     }
 
     pub(crate) fn put_lost(&mut self, lost: BTreeMap<NodeId, String>) {
         self.batch.put(Table::Meta, META_LOST, codec::encode(&lost));
-        self.state.cluster.rows.lost = Arc::new(lost);
+        self.state.rows.lost = Arc::new(lost);
     }
 }

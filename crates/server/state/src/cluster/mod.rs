@@ -20,17 +20,19 @@ use std::sync::Arc;
 use keyward_model::{DomainKeyId, NodeId, Timestamp};
 use keyward_sealed::RootId;
 
-use self::clock::Clock;
-use self::fault_rules::FaultRules;
-use self::history::HistoryStart;
-use self::recovery_key::RecoveryKey;
-use self::root_kinds::RootKinds;
-use self::rows::{
-    DiskCounter, DomainKey, Invitation, InvitationId, NodeCertificate, RegionFacts, Root,
+pub use self::clock::{Clock, TimeCommand};
+pub use self::fault_rules::{FaultEffect, FaultRule, FaultRules};
+pub use self::history::{HistoryCause, HistoryStart};
+pub use self::initialization::Initialization;
+pub use self::node_keys::NodeKey;
+pub use self::recovery_key::RecoveryKey;
+pub use self::root_kinds::RootKinds;
+pub use self::rows::{
+    DiskCounter, DomainKey, Invitation, InvitationId, NodeCertificate, Purpose, RegionFacts, Root,
+    Timers,
 };
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the [`RegionFacts`] row. All these keys are in the table `meta`.
@@ -58,10 +60,10 @@ const META_ROOT_KINDS: &[u8] = b"root_kinds";
 /// Key of the row with the recovery key.
 pub(crate) const META_RECOVERY_KEY: &[u8] = b"recovery_key";
 
-/// The rows about the Region itself. They can be read as fields of [`State`], such as `state.region`.
+/// The rows about the Region itself. They can be read as fields of [`crate::State`], such as `state.region`.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Cluster {
-    /// The stamp of the last command. It never goes back, and can be ahead of [`State::date`].
+    /// The stamp of the last command. It never goes back, and can be ahead of [`crate::ClusterPart::date`].
     pub time: Timestamp,
     /// The jumps of Region time.
     pub clock: Arc<Clock>,
@@ -72,7 +74,7 @@ pub struct Cluster {
     /// Nodes that were lost in recoveries, and their addresses.
     pub lost: Arc<BTreeMap<NodeId, String>>,
     /// The id of the current history ([`crate::HistoryId`]). `None` in the first history of a Region,
-    /// whose id is the Region's own ([`State::history_id`]).
+    /// whose id is the Region's own ([`crate::ClusterPart::history_id`]).
     pub history: Option<[u8; 16]>,
     /// How the current history began. `None` in the first one, and in one that an earlier version
     /// began.
@@ -97,54 +99,53 @@ pub struct Cluster {
 
 /// Keeps other parts from writing the public fields of [`Cluster`].
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ClusterPart {
+pub struct ClusterPart {
     rows: Cluster,
 }
 
-impl std::ops::Deref for State {
+impl std::ops::Deref for ClusterPart {
     type Target = Cluster;
 
     #[inline]
     fn deref(&self) -> &Cluster {
-        &self.cluster.rows
+        &self.rows
     }
 }
 
-impl State {
+impl ClusterPart {
     /// Lets a test stage rows in memory, without a command.
     #[doc(hidden)]
     pub fn cluster_for_tests(&mut self) -> &mut Cluster {
-        &mut self.cluster.rows
+        &mut self.rows
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+pub(crate) fn load(state: &mut ClusterPart, store: &dyn Store) -> io::Result<()> {
     // This row comes first, because it has the schema of the Region's version.
-    state.cluster.rows.region = load_meta(store, META_REGION)?;
-    state.cluster.rows.time = load_meta(store, META_TIME)?.unwrap_or_default();
-    state.cluster.rows.clock = load_meta(store, META_CLOCK)?.unwrap_or_default();
-    state.cluster.rows.clock_offset_ms = load_meta(store, META_OFFSET)?.unwrap_or_default();
-    state.cluster.rows.counters = load_meta(store, META_COUNTERS)?.unwrap_or_default();
-    state.cluster.rows.lost = load_meta(store, META_LOST)?.unwrap_or_default();
-    state.cluster.rows.history = load_meta(store, META_HISTORY)?;
-    state.cluster.rows.history_start = load_meta(store, META_HISTORY_START)?;
-    state.cluster.rows.node_certificates =
-        load_meta(store, META_NODE_CERTIFICATES)?.unwrap_or_default();
-    state.cluster.rows.recovery_key = load_meta(store, META_RECOVERY_KEY)?;
-    state.cluster.rows.root_kinds = load_meta(store, META_ROOT_KINDS)?.unwrap_or_default();
-    state.cluster.rows.fault_rules = load_meta(store, META_FAULT_RULES)?.unwrap_or_default();
+    state.rows.region = load_meta(store, META_REGION)?;
+    state.rows.time = load_meta(store, META_TIME)?.unwrap_or_default();
+    state.rows.clock = load_meta(store, META_CLOCK)?.unwrap_or_default();
+    state.rows.clock_offset_ms = load_meta(store, META_OFFSET)?.unwrap_or_default();
+    state.rows.counters = load_meta(store, META_COUNTERS)?.unwrap_or_default();
+    state.rows.lost = load_meta(store, META_LOST)?.unwrap_or_default();
+    state.rows.history = load_meta(store, META_HISTORY)?;
+    state.rows.history_start = load_meta(store, META_HISTORY_START)?;
+    state.rows.node_certificates = load_meta(store, META_NODE_CERTIFICATES)?.unwrap_or_default();
+    state.rows.recovery_key = load_meta(store, META_RECOVERY_KEY)?;
+    state.rows.root_kinds = load_meta(store, META_ROOT_KINDS)?.unwrap_or_default();
+    state.rows.fault_rules = load_meta(store, META_FAULT_RULES)?.unwrap_or_default();
     load_table(store, Table::DomainKeys, |key: Arc<DomainKey>| {
-        Arc::make_mut(&mut state.cluster.rows.domain_keys).insert(key.sealed.id, key);
+        Arc::make_mut(&mut state.rows.domain_keys).insert(key.sealed.id, key);
     })?;
     load_table(store, Table::Invitations, |invitation: Invitation| {
-        Arc::make_mut(&mut state.cluster.rows.invitations).insert(invitation.id, invitation);
+        Arc::make_mut(&mut state.rows.invitations).insert(invitation.id, invitation);
     })?;
     load_table(store, Table::Roots, |root: Root| {
-        Arc::make_mut(&mut state.cluster.rows.roots).insert(root.id.clone(), root);
+        Arc::make_mut(&mut state.rows.roots).insert(root.id.clone(), root);
     })
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
+pub(crate) fn check(state: &ClusterPart, found: &mut Found) {
     if let Some(facts) = &state.region {
         let active = facts.active_domain_key;
         found.unless(

@@ -8,10 +8,10 @@ use serde::{Deserialize, Serialize};
 
 use super::META_NODE_CERTIFICATES;
 use super::rows::NodeCertificate;
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -24,7 +24,7 @@ pub enum NodeKey {
     Invited(Fingerprint),
 }
 
-impl State {
+impl ClusterPart {
     /// Returns what identifies the public key of a node.
     #[must_use]
     pub fn node_key(&self, node: NodeId) -> Option<NodeKey> {
@@ -52,7 +52,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn record_node_certificate(
         &mut self,
         node: NodeId,
@@ -80,6 +80,6 @@ impl Tx<'_> {
         certificates: BTreeMap<NodeId, NodeCertificate>,
     ) {
         self.batch.put(Table::Meta, META_NODE_CERTIFICATES, codec::encode(&certificates));
-        self.state.cluster.rows.node_certificates = Arc::new(certificates);
+        self.state.rows.node_certificates = Arc::new(certificates);
     }
 }

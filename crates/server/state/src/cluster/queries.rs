@@ -4,11 +4,10 @@ use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, Region};
 use keyward_sealed::{RootId, SealedToken};
 
 use super::rows::Root;
+use crate::cluster::ClusterPart;
 use crate::ids::{HistoryId, HomeId};
-use crate::state::State;
-use crate::tx::Tx;
 
-impl State {
+impl ClusterPart {
     /// Returns the id of this Region.
     #[must_use]
     pub fn region_id(&self) -> HomeId {
@@ -66,11 +65,9 @@ impl State {
         let known = self.counters.keys().chain(self.lost.keys()).copied();
         known.chain(invited).chain(rooted).max().unwrap_or(0) + distance.max(1)
     }
-}
 
-impl Tx<'_> {
     pub(crate) fn own_region(&self) -> Result<Region, KmsError> {
-        let facts = self.state.region.as_ref();
+        let facts = self.region.as_ref();
         facts.map(|facts| facts.region.clone()).ok_or_else(|| {
             KmsError::new(
                 ErrorCode::KMSInvalidStateException,

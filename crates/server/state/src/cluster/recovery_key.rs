@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 use super::META_RECOVERY_KEY;
 use super::rows::DomainKey;
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -38,7 +38,7 @@ impl DomainKey {
     }
 }
 
-impl State {
+impl ClusterPart {
     /// Returns whether a domain key waits to become the active one ([`DomainKey::is_pending`]).
     #[must_use]
     pub fn is_pending_domain_key(&self, key: &DomainKey) -> bool {
@@ -48,7 +48,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn set_recovery_key(&mut self, public_key: &[u8], authority: &[u8]) -> Outcome {
         let Some(facts) = self.state.region.clone() else { return DONE };
         let known = self.state.recovery_key.as_ref();
@@ -71,14 +71,7 @@ impl Tx<'_> {
     }
 
     pub(crate) fn remove_recovery_key(&mut self, public_key: &[u8]) -> Outcome {
-        if self
-            .state
-            .cluster
-            .rows
-            .recovery_key
-            .take_if(|known| known.public_key == public_key)
-            .is_some()
-        {
+        if self.state.rows.recovery_key.take_if(|known| known.public_key == public_key).is_some() {
             self.batch.delete(Table::Meta, META_RECOVERY_KEY);
         }
         DONE
@@ -86,6 +79,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_recovery_key(&mut self, key: RecoveryKey) {
         self.batch.put(Table::Meta, META_RECOVERY_KEY, codec::encode(&key));
-        self.state.cluster.rows.recovery_key = Some(Arc::new(key));
+        self.state.rows.recovery_key = Some(Arc::new(key));
     }
 }

@@ -9,8 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use super::META_ROOT_KINDS;
 use super::rows::Root;
+use crate::cluster::ClusterPart;
 use crate::codec;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -74,7 +74,7 @@ fn strength(root: &Root) -> u8 {
     RootKinds::strength(root.id.provider())
 }
 
-impl State {
+impl ClusterPart {
     /// Returns the roots of members that the Region would not admit now. If it admits all kinds, returns
     /// those that are weaker than all roots of another node.
     pub fn roots_not_admitted(&self) -> impl Iterator<Item = &Root> {
@@ -87,9 +87,9 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn put_root_kinds(&mut self, kinds: RootKinds) {
         self.batch.put(Table::Meta, META_ROOT_KINDS, codec::encode(&kinds));
-        self.state.cluster.rows.root_kinds = Arc::new(kinds);
+        self.state.rows.root_kinds = Arc::new(kinds);
     }
 }

@@ -7,6 +7,7 @@ use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, Reason};
 use keyward_sealed::{RootCopy, RootId, SealedDomainKey};
 
 use super::rows::{DomainKey, RegionFacts, Root};
+use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
 use crate::store::Table;
@@ -15,7 +16,7 @@ use crate::tx::Tx;
 /// The most roots of one node.
 const ROOTS_PER_NODE_MAX: usize = keyward_sealed::ROOTS_MAX;
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn register_root(&mut self, root: &RootId, node: NodeId) -> Outcome {
         if let Some(known) = self.state.roots.get(root) {
             if known.node == node {
@@ -165,22 +166,21 @@ impl Tx<'_> {
 
     pub(crate) fn put_domain_key(&mut self, key: DomainKey) {
         self.batch.put(Table::DomainKeys, *key.sealed.id.bytes(), codec::encode(&key));
-        Arc::make_mut(&mut self.state.cluster.rows.domain_keys)
-            .insert(key.sealed.id, Arc::new(key));
+        Arc::make_mut(&mut self.state.rows.domain_keys).insert(key.sealed.id, Arc::new(key));
     }
 
     pub(crate) fn remove_domain_key(&mut self, id: keyward_model::DomainKeyId) {
         self.batch.delete(Table::DomainKeys, *id.bytes());
-        Arc::make_mut(&mut self.state.cluster.rows.domain_keys).remove(&id);
+        Arc::make_mut(&mut self.state.rows.domain_keys).remove(&id);
     }
 
     pub(crate) fn put_root(&mut self, root: Root) {
         self.batch.put(Table::Roots, root.id.as_str().as_bytes(), codec::encode(&root));
-        Arc::make_mut(&mut self.state.cluster.rows.roots).insert(root.id.clone(), root);
+        Arc::make_mut(&mut self.state.rows.roots).insert(root.id.clone(), root);
     }
 
     pub(crate) fn remove_root(&mut self, root: &Root) {
         self.batch.delete(Table::Roots, root.id.as_str().as_bytes());
-        Arc::make_mut(&mut self.state.cluster.rows.roots).remove(&root.id);
+        Arc::make_mut(&mut self.state.rows.roots).remove(&root.id);
     }
 }

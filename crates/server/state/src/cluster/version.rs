@@ -5,11 +5,11 @@ use std::collections::BTreeSet;
 use keyward_model::{ErrorCode, KmsError, NodeId, RegionVersion};
 
 use super::rows::RegionFacts;
+use crate::cluster::ClusterPart;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::tx::Tx;
 
-impl State {
+impl ClusterPart {
     /// Returns the Region's version.
     #[must_use]
     pub fn version(&self) -> RegionVersion {
@@ -23,7 +23,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ClusterPart> {
     pub(crate) fn finalize_upgrade(
         &mut self,
         version: RegionVersion,

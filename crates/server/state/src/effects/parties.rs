@@ -66,7 +66,7 @@ impl State {
     pub(crate) fn with_other_policies(&self, later: &Self) -> BTreeSet<PrincipalArn> {
         let mut found = BTreeSet::new();
         for (state, other) in [(self, later), (later, self)] {
-            let rows = state.identities.entities().values().flat_map(|all| all.rows.values());
+            let rows = state.entities().values().flat_map(|all| all.rows.values());
             for row in rows.filter(|row| !row.deleted) {
                 let differs = match other.entity(&row.home, &row.arn) {
                     Some(then) => !Arc::ptr_eq(row, then) && terms_of(row) != terms_of(then),

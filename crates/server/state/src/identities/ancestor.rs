@@ -13,7 +13,7 @@ pub struct Ancestor {
     pub principal: PrincipalRef,
     /// Its credential.
     pub credential: Credential,
-    /// The value of [`crate::State::disablings_of`] at that time. A higher one ends the session.
+    /// The value of [`crate::CertificatesPart::disablings_of`] at that time. A higher one ends the session.
     pub disablings: u64,
     /// The latest end of anything that derives from the credential, in Region time.
     pub ends: Timestamp,

@@ -7,7 +7,7 @@ use super::ancestor::Ancestor;
 use super::holders::Holders;
 use super::session::PrincipalRef;
 use crate::codec;
-use crate::state::State;
+use crate::identities::IdentitiesPart;
 
 /// The name of the role that break-glass opens. IAM cannot create or change it.
 pub const BREAK_GLASS_ROLE: &str = "keyward-break-glass";
@@ -101,7 +101,7 @@ pub struct BreakGlassChange {
 impl BreakGlass {
     /// Returns the opening, unless its session has expired or was closed.
     #[must_use]
-    pub fn open(&self, state: &State, now: Timestamp) -> Option<&BreakGlassOpening> {
+    pub fn open(&self, state: &IdentitiesPart, now: Timestamp) -> Option<&BreakGlassOpening> {
         self.opening
             .as_ref()
             .filter(|one| now < one.expires && state.access_key(&one.access_key).is_some())
@@ -117,11 +117,11 @@ impl BreakGlass {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns whether this is the ARN of a role that break-glass opens in this Region.
     #[must_use]
     pub fn is_break_glass_role(&self, arn: &PrincipalArn) -> bool {
-        self.identities.break_glass.contains_key(&arn.account())
+        self.break_glass.contains_key(&arn.account())
             && arn.as_str().split_once(":role/").is_some_and(|(_, name)| name == BREAK_GLASS_ROLE)
     }
 }

@@ -21,11 +21,11 @@ use super::oidc_provider::{OidcProvider, ProviderChange};
 use super::rows::Principal;
 use super::service_scope::ServiceScope;
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
 use crate::links::bounds::bounded_time;
 use crate::links::feed::FeedRef;
 use crate::named_rows::NamedRows;
-use crate::state::State;
 
 /// Maximum size of all entities that a Region creates, in bytes. Every linked node stores them.
 pub(super) const REGION_ENTITY_BYTES_MAX: usize = 256 << 20;
@@ -289,7 +289,7 @@ impl Entities {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns the principal with this ARN that this Region or a linked one has created.
     #[must_use]
     pub fn principal_of(&self, home: &HomeId, arn: &PrincipalArn) -> Option<&Principal> {
@@ -301,7 +301,7 @@ impl State {
     }
 
     pub(crate) fn entity_row(&self, home: &HomeId, arn: &str) -> Option<&Arc<Entity>> {
-        self.identities.entities.get(home)?.rows.get(arn)
+        self.entities.get(home)?.rows.get(arn)
     }
 
     /// Returns whether a principal was deleted through IAM. Its row stays, disabled.
@@ -329,7 +329,7 @@ impl State {
     pub fn entities_below(&self, prefix: String) -> impl Iterator<Item = &Arc<Entity>> {
         // ARNs are ASCII.
         let end = format!("{prefix}\u{80}");
-        let homes = self.homes().filter_map(|home| self.identities.entities.get(&home));
+        let homes = self.homes().filter_map(|home| self.entities.get(&home));
         let rows = homes
             .flat_map(move |entities| entities.rows.between(Included(&prefix), Excluded(&end)));
         rows.filter(|entity| !entity.deleted && self.counts_for(&entity.home, entity.account))
@@ -352,7 +352,7 @@ impl State {
         let first = (folded_name(kind, account, name), String::new());
         self.homes()
             .filter(|home| self.counts_for(home, account))
-            .filter_map(|home| self.identities.entities.get(&home))
+            .filter_map(|home| self.entities.get(&home))
             .flat_map(|all| {
                 let names = all.names.range(first.clone()..).take_while(|one| one.0 == first.0);
                 names.filter_map(|(_, arn)| all.rows.get(arn))
@@ -392,7 +392,7 @@ impl State {
             && entity.exceeded_limit().is_none()
             && entity.bytes() <= 2 * ENTITY_BYTES_MAX;
         // Twice the limits: this Region can have rows that a restored home Region has lost.
-        let has_room = self.identities.entities.get(&entity.home).is_none_or(|entities| {
+        let has_room = self.entities.get(&entity.home).is_none_or(|entities| {
             entities.rows.size() < 2 * ENTITIES_MAX && entities.bytes < 2 * REGION_ENTITY_BYTES_MAX
         });
         if is_valid && has_room {
@@ -405,7 +405,7 @@ impl State {
     pub(crate) fn index_entity(&mut self, entity: Arc<Entity>) {
         self.remove_entity(&entity.home, &entity.arn);
         if entity.home == self.region_id() && entity.feed_index > 0 {
-            self.links.add_to_feed(entity.feed_index, FeedRef::Entity(entity.arn.clone()));
+            self.earlier.add_to_feed(entity.feed_index, FeedRef::Entity(entity.arn.clone()));
         }
         let empty = || Entities {
             rows: NamedRows::new(),
@@ -413,21 +413,20 @@ impl State {
             bytes: 0,
             accounts: RedBlackTreeMapSync::new_sync(),
         };
-        let entities =
-            Arc::make_mut(&mut self.identities.entities).entry(entity.home).or_insert_with(empty);
+        let entities = Arc::make_mut(&mut self.entities).entry(entity.home).or_insert_with(empty);
         entities.count(&entity, usize::saturating_add);
-        self.budgets.footprint.put(None, &*entity);
+        self.earlier.footprint.put(None, &*entity);
         entities.names.insert_mut(name_entry(&entity));
         entities.rows.insert(entity.arn.as_str().into(), entity);
     }
 
     pub(super) fn remove_entity(&mut self, home: &HomeId, arn: &str) {
         let Some(old) = self.entity_row(home, arn).cloned() else { return };
-        self.budgets.footprint.remove(&*old);
+        self.earlier.footprint.remove(&*old);
         if *home == self.region_id() && old.feed_index > 0 {
-            self.links.remove_from_feed(old.feed_index);
+            self.earlier.remove_from_feed(old.feed_index);
         }
-        let homes = Arc::make_mut(&mut self.identities.entities);
+        let homes = Arc::make_mut(&mut self.entities);
         if let Some(entities) = homes.get_mut(home) {
             entities.count(&old, usize::saturating_sub);
             entities.names.remove_mut(&name_entry(&old));

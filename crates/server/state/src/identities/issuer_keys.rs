@@ -9,9 +9,9 @@ use serde::{Deserialize, Serialize};
 use super::entity::Entity;
 use crate::budgets::sizes::Charged;
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -76,7 +76,7 @@ impl Charged for IssuerKeys {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns the provider of a source, if it is unchanged and counts in this Region.
     #[must_use]
     pub fn provider_of_keys(&self, source: &KeySource) -> Option<&Arc<Entity>> {
@@ -90,22 +90,22 @@ impl State {
     /// Returns the stored keys of a source.
     #[must_use]
     pub fn issuer_keys(&self, source: &KeySource) -> Option<&Arc<IssuerKeys>> {
-        self.identities.issuer_keys.get(&source.slot()).filter(|row| row.source == *source)
+        self.issuer_keys.get(&source.slot()).filter(|row| row.source == *source)
     }
 
     /// Returns the stored keys of all providers.
     pub fn all_issuer_keys(&self) -> impl Iterator<Item = &Arc<IssuerKeys>> {
-        self.identities.issuer_keys.values()
+        self.issuer_keys.values()
     }
 
     pub(super) fn index_issuer_keys(&mut self, row: Arc<IssuerKeys>) {
         let slot = row.source.slot();
-        self.budgets.footprint.put(self.identities.issuer_keys.get(&slot), &row);
-        self.identities.issuer_keys.insert_mut(slot, row);
+        self.earlier.footprint.put(self.issuer_keys.get(&slot), &row);
+        self.issuer_keys.insert_mut(slot, row);
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     /// Does nothing if the provider has changed since the fetch, or a later fetch is stored.
     pub(crate) fn store_issuer_keys(&mut self, row: &IssuerKeys) -> Outcome {
         if row.keys.as_ref().is_some_and(|keys| keys.len() > ISSUER_KEYS_BYTES_MAX) {
@@ -132,11 +132,9 @@ impl Tx<'_> {
     /// Removes the keys of a provider that is deleted, or trusts other certificates from now on.
     pub(super) fn remove_outdated_issuer_keys(&mut self, entity: &Entity) {
         let slot = (entity.home, entity.arn.clone());
-        if let Some(row) =
-            self.state.identities.issuer_keys.get(&slot).filter(|row| !row.source.is(entity))
-        {
-            self.state.budgets.footprint.remove(&**row);
-            self.state.identities.issuer_keys.remove_mut(&slot);
+        if let Some(row) = self.state.issuer_keys.get(&slot).filter(|row| !row.source.is(entity)) {
+            self.state.earlier.footprint.remove(&**row);
+            self.state.issuer_keys.remove_mut(&slot);
             self.batch.delete(Table::IssuerKeys, codec::row_key(&slot));
         }
     }
@@ -147,11 +145,17 @@ mod tests {
     use super::*;
     use crate::identities::oidc_provider::OidcProvider;
     use crate::mem_store::MemStore;
+    use crate::state::State;
     use crate::store::{Batch, Store};
 
     const NOW: Timestamp = Timestamp(1000);
 
-    fn store(tx: &mut Tx<'_>, source: &KeySource, fetched: i64, keys: &str) -> Option<String> {
+    fn store(
+        tx: &mut Tx<'_, IdentitiesPart>,
+        source: &KeySource,
+        fetched: i64,
+        keys: &str,
+    ) -> Option<String> {
         let (fetched, keys) = (Timestamp(fetched), Some(keys.to_owned()));
         let row = IssuerKeys { source: source.clone(), account: AccountId::NONE, fetched, keys };
         tx.store_issuer_keys(&row).ok()?;
@@ -167,17 +171,17 @@ mod tests {
     fn the_latest_fetch_is_stored_and_charged_until_the_provider_changes() {
         let (mut state, mut batch) = (State::default(), Batch::default());
         let (account, source) = (provider(0).account, KeySource::of(&provider(0)).unwrap());
-        let tx = &mut Tx { state: &mut state, batch: &mut batch, now: NOW };
+        let tx = &mut Tx::<IdentitiesPart>::new(&mut state, &mut batch, NOW);
         assert_eq!(store(tx, &source, 1, "without a provider"), None);
         tx.state.index_entity(Arc::new(provider(0)));
-        let before = tx.state.budgets.footprint.of(account);
+        let before = tx.state.earlier.footprint.of(account);
 
         assert_eq!(store(tx, &source, 20, "new").as_deref(), Some("new"));
         assert_eq!(store(tx, &source, 10, "old").as_deref(), Some("new"));
         assert_eq!(store(tx, &source, 99_000, "wrong clock").as_deref(), Some("wrong clock"));
         assert_eq!(store(tx, &source, NOW.0 + 1, "next").as_deref(), Some("next"));
         assert_eq!(store(tx, &source, 2000, &" ".repeat(ISSUER_KEYS_BYTES_MAX + 1)), None);
-        assert!(tx.state.budgets.footprint.of(account) > before);
+        assert!(tx.state.earlier.footprint.of(account) > before);
 
         tx.remove_outdated_issuer_keys(&provider(0));
         let disk = MemStore::default();
@@ -187,7 +191,7 @@ mod tests {
         tx.remove_outdated_issuer_keys(&provider(1));
         tx.state.index_entity(Arc::new(provider(1)));
         assert_eq!(store(tx, &source, 3000, "with the former CA"), None);
-        assert_eq!(tx.state.budgets.footprint.of(account), before);
+        assert_eq!(tx.state.earlier.footprint.of(account), before);
         disk.write(std::mem::take(tx.batch), false).unwrap();
         assert_eq!(State::load(&disk).unwrap().all_issuer_keys().count(), 0);
     }

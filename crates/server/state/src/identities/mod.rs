@@ -33,25 +33,44 @@ use std::sync::Arc;
 use keyward_model::{AccountId, PrincipalArn};
 use rpds::RedBlackTreeMapSync;
 
-use self::approval::{Approval, ApprovalRule};
-use self::break_glass::BreakGlass;
+pub use self::access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
+pub use self::ancestor::{Ancestor, Credential};
+pub use self::apply::ended_rows::{EndedRow, TOMBSTONE_KEPT_DAYS};
+pub use self::approval::{Approval, ApprovalRule, ApproverProof};
+pub use self::asked::Asked;
+pub use self::break_glass::{
+    BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
+};
+pub use self::built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
+pub use self::document::{BoundPolicy, Document, closed_key_policy, default_key_policy};
 use self::entity::Entities;
-use self::issuer_keys::IssuerKeys;
-use self::rows::{AccessKey, ForeignPrincipal, Principal};
+pub use self::entity::{Entity, EntityChange, PolicyVersion};
+pub use self::holders::Holders;
+pub use self::issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
+pub use self::oidc_provider::{OidcProvider, ProviderChange};
+pub use self::policy_change::PolicyChange;
+pub use self::queries::ListedPrincipal;
+pub use self::rows::{
+    AccessKey, CertificateRecord, DisableCount, ForeignPrincipal, Principal, PrincipalKinds,
+};
+pub use self::service_scope::ServiceScope;
 use self::session::Sessions;
+pub use self::session::{EXPIRED_SESSION_KEPT_MS, NewSession, PrincipalRef, Session, SessionKind};
+pub use self::signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
+pub use self::web_identity::WebIdentity;
 use crate::ids::HomeId;
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
 use crate::named_rows::NamedRows;
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the row with the two-person rule.
 pub(crate) const META_APPROVAL_RULE: &[u8] = b"approval_rule";
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct IdentitiesPart {
+pub struct IdentitiesPart {
+    pub(crate) earlier: crate::backups::BackupsPart,
     entities: Arc<BTreeMap<HomeId, Entities>>,
     /// The fetched keys of OpenID Connect providers, by their home Region and ARN.
     issuer_keys: RedBlackTreeMapSync<(HomeId, String), Arc<IssuerKeys>>,
@@ -77,7 +96,7 @@ impl IdentitiesPart {
         &self.sessions
     }
 
-    pub(crate) fn principals(&self) -> &NamedRows<Principal> {
+    pub(crate) fn principal_rows(&self) -> &NamedRows<Principal> {
         &self.principals
     }
 
@@ -94,52 +113,48 @@ impl IdentitiesPart {
     pub(crate) fn access_keys(&self) -> &NamedRows<AccessKey> {
         &self.access_keys
     }
-}
 
-impl State {
     /// Returns the two-person rule. `None` while it is off.
     #[must_use]
     #[inline]
     pub fn approval_rule(&self) -> &Option<Arc<ApprovalRule>> {
-        &self.identities.approval_rule
+        &self.approval_rule
     }
 
     /// Returns the approvals by id, including some that have expired.
     #[must_use]
     #[inline]
     pub fn approvals(&self) -> &Arc<BTreeMap<String, Arc<Approval>>> {
-        &self.identities.approvals
+        &self.approvals
     }
 
     /// Returns the break-glass identity of each account that has one.
     #[must_use]
     #[inline]
     pub fn break_glass(&self) -> &Arc<BTreeMap<AccountId, BreakGlass>> {
-        &self.identities.break_glass
+        &self.break_glass
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+pub(crate) fn load(state: &mut IdentitiesPart, store: &dyn Store) -> io::Result<()> {
     load_table(store, Table::Entities, |row| state.index_entity(row))?;
     load_table(store, Table::IssuerKeys, |row| state.index_issuer_keys(row))?;
-    state.identities.approval_rule = load_meta(store, META_APPROVAL_RULE)?.unwrap_or_default();
+    state.approval_rule = load_meta(store, META_APPROVAL_RULE)?.unwrap_or_default();
     load_table(store, Table::Approvals, |approval: Arc<Approval>| {
-        state.budgets.footprint.put(None, &*approval);
-        Arc::make_mut(&mut state.identities.approvals).insert(approval.id.clone(), approval);
+        state.earlier.footprint.put(None, &*approval);
+        Arc::make_mut(&mut state.approvals).insert(approval.id.clone(), approval);
     })?;
     load_table(store, Table::BreakGlass, |(account, seal)| {
-        Arc::make_mut(&mut state.identities.break_glass).insert(account, seal);
+        Arc::make_mut(&mut state.break_glass).insert(account, seal);
     })?;
     load_table(store, Table::Principals, |row| state.index_principal(Arc::new(row)))?;
     load_table(store, Table::AccessKeys, |row| state.index_access_key(Arc::new(row)))?;
     load_table(store, Table::ForeignPrincipals, |row| state.index_foreign_principal(Arc::new(row)))
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
+pub(crate) fn check(state: &IdentitiesPart, found: &mut Found) {
     // The tombstone of an access key has no secret.
-    for key in
-        state.identities.access_keys.values().filter(|key| key.secret.domain_key_id().is_some())
-    {
+    for key in state.access_keys.values().filter(|key| key.secret.domain_key_id().is_some()) {
         found.unless(state.can_open(&key.secret), "access key", &key.id, "lacks its domain key");
     }
 }

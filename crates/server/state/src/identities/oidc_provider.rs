@@ -10,8 +10,8 @@ use keyward_model::{AccountId, EntityKind, KmsError, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::entity::Entity;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
-use crate::state::State;
 
 /// Maximum number of providers that a Region creates in an account (AWS: 100, up to 700).
 pub(super) const PROVIDERS_PER_ACCOUNT_MAX: usize = 700;
@@ -111,7 +111,7 @@ fn provider_arn(account: AccountId, issuer: &str) -> String {
     EntityKind::OidcProvider.arn(account, &format!("/{issuer}"))
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns the provider for the roles that the Region `home` has in an account. `issuer` is its
     /// URL without `https://`.
     #[must_use]

@@ -2,14 +2,13 @@
 
 use keyward_api::actions::{Action, Handler, Write};
 use keyward_api::request_review::Place;
-use keyward_model::EntityKind;
-use keyward_model::RegionVersion;
+use keyward_model::{EntityKind, RegionVersion};
 
 use super::asked::Asked;
 use super::built_in::BUILT_IN_PREFIX;
 use super::document::Document;
 use super::entity::Entity;
-use crate::state::State;
+use crate::identities::IdentitiesPart;
 
 /// What a request does to one policy.
 pub struct PolicyChange<'a> {
@@ -37,7 +36,7 @@ impl<'a> PolicyChange<'a> {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns an entity of the request's account, or a built-in one.
     fn entity_of_account(&self, asked: &Asked<'_>, arn: Option<&str>) -> Option<&Entity> {
         let found = self.entity(&self.region_id(), arn?).map(|it| &**it);

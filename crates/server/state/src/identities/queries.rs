@@ -8,10 +8,10 @@ use keyward_model::{PrincipalArn, Region, Timestamp};
 use super::access_key::{AccessKeyReplication, AccessKeyView};
 use super::built_in::kinds_of_policies;
 use super::rows::{AccessKey, ForeignPrincipal, Principal};
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
 use crate::links::rows::PeerRegion;
 use crate::page::Page;
-use crate::state::State;
 
 /// Maximum number of principals, certificates and access keys of another Region, counted together.
 pub(crate) const PRINCIPAL_ENTRIES_MAX: usize = 5 * PRINCIPALS_MAX;
@@ -34,10 +34,10 @@ impl ListedPrincipal {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns this Region's access keys and sessions that are valid in linked Regions.
     pub(super) fn shared_access_keys(&self) -> impl Iterator<Item = &Arc<AccessKey>> {
-        self.identities.access_keys.values().filter(|key| {
+        self.access_keys.values().filter(|key| {
             key.replication.as_ref().is_some_and(|of| of.home_id == self.region_id() && !of.deleted)
         })
     }
@@ -59,17 +59,17 @@ impl State {
     /// Returns this Region's principal with that ARN.
     #[must_use]
     pub fn principal(&self, arn: &PrincipalArn) -> Option<&Arc<Principal>> {
-        self.identities.principals.get(arn.as_str())
+        self.principals.get(arn.as_str())
     }
 
     /// Returns the principals of this Region, including deleted ones.
     pub fn principals(&self) -> impl Iterator<Item = &Arc<Principal>> {
-        self.identities.principals.values()
+        self.principals.values()
     }
 
     /// Returns the operators of this Region.
     pub fn operators(&self) -> impl Iterator<Item = &Arc<Principal>> {
-        self.identities.principals.values().filter(|principal| principal.kinds.operator)
+        self.principals.values().filter(|principal| principal.kinds.operator)
     }
 
     /// Returns the principal with that ARN that the Region `home_id` created.
@@ -79,7 +79,7 @@ impl State {
         arn: &PrincipalArn,
         home_id: &[u8; 16],
     ) -> Option<&Arc<ForeignPrincipal>> {
-        self.identities.foreign.get(&(arn.clone(), *home_id))
+        self.foreign.get(&(arn.clone(), *home_id))
     }
 
     /// Whether this Region or a linked one has a principal with that ARN.
@@ -94,8 +94,7 @@ impl State {
         &self,
         arn: &PrincipalArn,
     ) -> impl Iterator<Item = &Arc<ForeignPrincipal>> {
-        self.identities
-            .foreign
+        self.foreign
             .range((arn.clone(), [0; 16])..=(arn.clone(), [0xff; 16]))
             .map(|(_, principal)| principal)
     }
@@ -104,13 +103,11 @@ impl State {
     /// longer linked.
     #[must_use]
     pub fn access_key(&self, id: &str) -> Option<&Arc<AccessKey>> {
-        self.identities.access_keys.get(id).filter(|key| self.access_key_exists(key))
+        self.access_keys.get(id).filter(|key| self.access_key_exists(key))
     }
 
     fn access_key_exists(&self, key: &AccessKey) -> bool {
-        let lasts = |id| {
-            self.identities.access_keys.get(id).is_some_and(|one| !one.is_expired(self.date()))
-        };
+        let lasts = |id| self.access_keys.get(id).is_some_and(|one| !one.is_expired(self.date()));
         key.replication.as_ref().is_none_or(|replication| !replication.deleted)
             && key.ends_with.as_deref().is_none_or(lasts)
             && self.foreign_replication(key).is_none_or(|of| self.is_linked(&of.home, &of.home_id))
@@ -130,7 +127,7 @@ impl State {
     pub fn needs_secret(&self, from_id: &[u8; 16], view: &AccessKeyView) -> bool {
         view.replication.home_id == *from_id
             && !view.replication.deleted
-            && !self.identities.access_keys.contains_key(&view.id)
+            && !self.access_keys.contains_key(&view.id)
     }
 
     /// Returns the Region that created the principal of an access key.
@@ -150,7 +147,7 @@ impl State {
         arn: &str,
     ) -> impl Iterator<Item = &'a Arc<AccessKey>> {
         // The ids of sessions sort after the others.
-        let lasting = self.identities.access_keys.values().take_while(|key| key.session.is_none());
+        let lasting = self.access_keys.values().take_while(|key| key.session.is_none());
         lasting.filter(move |key| {
             key.principal.as_str() == arn
                 && self.home_of(key) == home
@@ -160,10 +157,7 @@ impl State {
 
     /// Whether this Region may store another principal, certificate or access key of that Region.
     pub(crate) fn has_room_for(&self, home_id: &[u8; 16]) -> bool {
-        self.identities
-            .foreign_entries
-            .get(home_id)
-            .is_none_or(|entries| *entries < PRINCIPAL_ENTRIES_MAX)
+        self.foreign_entries.get(home_id).is_none_or(|entries| *entries < PRINCIPAL_ENTRIES_MAX)
     }
 
     /// Lists principals by ARN and the id of their Region, beginning after `after`. Principals of
@@ -175,12 +169,10 @@ impl State {
         limit: usize,
     ) -> Page<ListedPrincipal> {
         let own = self
-            .identities
             .principals
             .values()
             .map(|p| ListedPrincipal { home: None, principal: Arc::clone(p) });
-        let linked =
-            self.identities.foreign.values().filter(|row| self.is_linked(&row.home, &row.home_id));
+        let linked = self.foreign.values().filter(|row| self.is_linked(&row.home, &row.home_id));
         let foreign = linked.map(|row| ListedPrincipal {
             home: Some((row.home.clone(), row.home_id)),
             principal: Arc::new(row.principal.clone()),
@@ -219,7 +211,6 @@ impl State {
         limit: usize,
     ) -> Page<Arc<AccessKey>> {
         let entries = self
-            .identities
             .access_keys
             .values()
             .filter(|key| after.is_none_or(|after| key.id.as_str() > after))

@@ -17,8 +17,8 @@ use super::holders::Holders;
 use super::rows::AccessKey;
 use super::web_identity::WebIdentity;
 use super::web_sessions::WebSessions;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
-use crate::state::State;
 
 /// Maximum size of a stored session with its policy and tags, in bytes.
 pub(crate) const SESSION_BYTES_MAX: usize = 8 * 1024;
@@ -48,7 +48,7 @@ pub struct Session {
     pub source: PrincipalRef,
     /// With role chaining: the access key of the chain's first session. Deleting it ends the chain.
     pub first: Option<String>,
-    /// The value of [`State::disablings`] when the session began. A higher one ends the session.
+    /// The value of [`crate::IdentitiesPart::disablings`] when the session began. A higher one ends the session.
     pub disablings: u64,
     /// SHA-256 of the session token.
     pub token_hash: [u8; 32],
@@ -77,7 +77,7 @@ pub struct Session {
     pub web_identity: Option<Arc<WebIdentity>>,
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns how often the principal and the source of a session were ever disabled.
     #[must_use]
     pub fn disablings(&self, session: &Session) -> u64 {

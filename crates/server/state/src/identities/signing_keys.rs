@@ -10,8 +10,8 @@ use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
 use super::rows::AccessKey;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
-use crate::state::State;
 
 /// Maximum number of services for which a Region gets signing keys.
 pub const SIGNING_SERVICES_MAX: usize = 48;
@@ -73,13 +73,12 @@ pub struct SecretRenewal {
     pub signing_scopes: Option<SigningScopes>,
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns when the first long-term access key of another Region runs out of signing keys.
     #[must_use]
     pub fn signing_keys_end(&self) -> Option<Timestamp> {
         self.peer_regions().next()?;
-        let lasting =
-            self.identities.access_keys.values().filter(|key| key.session.is_none() && key.active);
+        let lasting = self.access_keys.values().filter(|key| key.session.is_none() && key.active);
         let last_day =
             lasting.filter_map(|key| Some(key.signing_scopes.as_ref()?.last_day)).min()?;
         Some(Timestamp((i64::from(last_day) + 1) * DAY_MS))
@@ -126,13 +125,11 @@ impl State {
             }
             (held, services) => held.is_some() != services.is_some(),
         };
-        self.identities.access_keys.between(Bound::Excluded(after), Bound::Unbounded).filter(
-            move |key| {
-                key.replication.as_ref().is_some_and(|of| of.home_id == home && !of.deleted)
-                    && !key.is_expired(region_now)
-                    && is_due(key)
-            },
-        )
+        self.access_keys.between(Bound::Excluded(after), Bound::Unbounded).filter(move |key| {
+            key.replication.as_ref().is_some_and(|of| of.home_id == home && !of.deleted)
+                && !key.is_expired(region_now)
+                && is_due(key)
+        })
     }
 
     /// Returns the other Region that can make the signatures of an access key which name `region`,

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use super::oidc_provider::OidcProvider;
 use super::session::{SESSION_BYTES_MAX, Session};
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
-use crate::state::State;
 
 /// The subject of a verified token, and the OpenID Connect provider that vouched for it.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -46,7 +46,7 @@ impl Session {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     fn provider_of_session(&self, identity: &WebIdentity) -> Option<&OidcProvider> {
         let entity = self.entity(&identity.provider_home, &identity.provider)?;
         entity.provider.as_deref().filter(|_| entity.id == identity.provider_id)

@@ -20,8 +20,8 @@ use super::web_identity::WebIdentity;
 use crate::budgets::limits::{BudgetScope, BudgetUse};
 use crate::budgets::sizes::Charged;
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::named_rows::NamedRows;
-use crate::state::State;
 
 /// A subject may hold this many times the free room, and so two thirds of the room. An account has
 /// the same share of the Region's room.
@@ -161,9 +161,9 @@ impl Room {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     fn room_of(&self, account: AccountId) -> Room {
-        let used = self.identities.sessions.web.bytes_of(Holder::Account(account));
+        let used = self.sessions.web.bytes_of(Holder::Account(account));
         Room::within(self.budget(BudgetScope::Account(account)), used)
     }
 
@@ -174,7 +174,7 @@ impl State {
         identity: &WebIdentity,
     ) -> Result<(), KmsError> {
         let [of_region, of_account, of_role, of_subject] =
-            holders(session, identity).map(|holder| self.identities.sessions.web.bytes_of(holder));
+            holders(session, identity).map(|holder| self.sessions.web.bytes_of(holder));
         let account = session.source.arn.account();
         let free = self.room_of(account).free;
         let free_in_region = Room::within(self.budget(BudgetScope::Region), of_region).free;
@@ -223,17 +223,17 @@ impl State {
         // While there is plenty of room, an expired session stays to tell its caller why it fails.
         let is_scarce = is_full || 3 * room.used > room.free;
         let first = (account, Timestamp(i64::MIN), String::new());
-        let leaves = self.identities.sessions.web.leaves.range(first..).map(|(slot, ())| slot);
+        let leaves = self.sessions.web.leaves.range(first..).map(|(slot, ())| slot);
         let expired = leaves.take_while(move |(of, expires, _)| {
             is_scarce && *of == account && expires.0 < now.0 - EXPIRED_KEPT_MS_MIN
         });
         let ended = is_full.then(|| self.sessions_of_ended_origins(account)).into_iter().flatten();
-        expired.map(|(.., id)| id).chain(ended).filter_map(|id| self.identities.access_keys.get(id))
+        expired.map(|(.., id)| id).chain(ended).filter_map(|id| self.access_keys.get(id))
     }
 
     fn sessions_of_ended_origins(&self, account: AccountId) -> impl Iterator<Item = &String> {
         let from = |start| {
-            let slots = self.identities.sessions.web.origins.range((start, Bound::Unbounded));
+            let slots = self.sessions.web.origins.range((start, Bound::Unbounded));
             slots.map(|(slot, ())| slot)
         };
         let first = from(Bound::Included((account, [0; 16], String::new()))).next();
@@ -253,7 +253,7 @@ impl State {
 
     /// Returns whether a first session has ended with its provider, its client id or its role.
     fn has_origin_ended(&self, id: &str) -> bool {
-        let found = self.identities.access_keys.get(id).and_then(|key| key.web_session());
+        let found = self.access_keys.get(id).and_then(|key| key.web_session());
         found.is_some_and(|(session, identity)| {
             let role = self.principal_of(&session.source.home, &session.source.arn);
             !self.has_web_identity(identity)

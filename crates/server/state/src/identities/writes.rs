@@ -4,91 +4,82 @@ use std::sync::Arc;
 
 use super::rows::{AccessKey, ForeignPrincipal, Principal};
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
 use crate::links::feed::FeedRef;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
-impl State {
+impl IdentitiesPart {
     /// Removes an access key, without a tombstone.
     pub(crate) fn remove_access_key(&mut self, key: &AccessKey) {
-        self.budgets.footprint.remove(key);
+        self.earlier.footprint.remove(key);
         if let Some(foreign) = self.foreign_replication(key).filter(|_| key.session.is_none()) {
             self.release_foreign_entries(foreign.home_id, 1);
         }
-        self.identities.sessions.update(self.region_id(), key, false);
-        self.identities.sessions.web.update(&self.identities.access_keys, key, false);
-        self.links.remove_from_feed(key.feed_index);
-        self.identities.access_keys.remove(&key.id);
+        self.sessions.update(self.region_id(), key, false);
+        self.sessions.web.update(&self.access_keys, key, false);
+        self.earlier.remove_from_feed(key.feed_index);
+        self.access_keys.remove(&key.id);
     }
 
     /// Inserts or replaces an access key and its index entries.
     pub(crate) fn index_access_key(&mut self, key: Arc<AccessKey>) {
-        self.budgets.footprint.put(self.identities.access_keys.get(&key.id), &key);
-        if let Some(old) = self.identities.access_keys.get(&key.id) {
-            self.links.remove_from_feed(old.feed_index);
+        self.earlier.footprint.put(self.access_keys.get(&key.id), &key);
+        if let Some(old) = self.access_keys.get(&key.id) {
+            self.earlier.remove_from_feed(old.feed_index);
         } else if key.session.is_some() {
-            self.identities.sessions.update(self.region_id(), &key, true);
-            self.identities.sessions.web.update(&self.identities.access_keys, &key, true);
+            self.sessions.update(self.region_id(), &key, true);
+            self.sessions.web.update(&self.access_keys, &key, true);
         } else if let Some(foreign) = self.foreign_replication(&key) {
-            let entries =
-                self.identities.foreign_entries.get(&foreign.home_id).copied().unwrap_or(0);
-            self.identities.foreign_entries.insert_mut(foreign.home_id, entries + 1);
+            let entries = self.foreign_entries.get(&foreign.home_id).copied().unwrap_or(0);
+            self.foreign_entries.insert_mut(foreign.home_id, entries + 1);
         }
         if key.replication.is_some() {
-            self.links.add_to_feed(key.feed_index, FeedRef::AccessKey(key.id.clone()));
+            self.earlier.add_to_feed(key.feed_index, FeedRef::AccessKey(key.id.clone()));
         }
-        self.identities.access_keys.insert(key.id.as_str().into(), key);
+        self.access_keys.insert(key.id.as_str().into(), key);
     }
 
     pub(crate) fn index_principal(&mut self, principal: Arc<Principal>) {
-        self.budgets
-            .footprint
-            .put(self.identities.principals.get(principal.arn.as_str()), &principal);
-        if let Some(old) = self.identities.principals.get(principal.arn.as_str()) {
-            self.links.remove_from_feed(old.feed_index);
+        self.earlier.footprint.put(self.principals.get(principal.arn.as_str()), &principal);
+        if let Some(old) = self.principals.get(principal.arn.as_str()) {
+            self.earlier.remove_from_feed(old.feed_index);
         }
         if principal.feed_index > 0 {
             let item = FeedRef::Principal(principal.arn.clone());
-            self.links.add_to_feed(principal.feed_index, item);
+            self.earlier.add_to_feed(principal.feed_index, item);
         }
         self.derive_entity(self.region_id(), &principal);
-        self.identities.principals.insert(principal.arn.as_str().into(), principal);
+        self.principals.insert(principal.arn.as_str().into(), principal);
     }
 
     pub(super) fn index_foreign_principal(&mut self, row: Arc<ForeignPrincipal>) {
         let slot = (row.principal.arn.clone(), row.home_id);
         let entries = |row: &ForeignPrincipal| 1 + row.principal.certificates.len();
-        let mut total =
-            self.identities.foreign_entries.get(&slot.1).copied().unwrap_or(0) + entries(&row);
-        self.budgets.footprint.put(self.identities.foreign.get(&slot), &row);
-        if let Some(old) = self.identities.foreign.get(&slot) {
+        let mut total = self.foreign_entries.get(&slot.1).copied().unwrap_or(0) + entries(&row);
+        self.earlier.footprint.put(self.foreign.get(&slot), &row);
+        if let Some(old) = self.foreign.get(&slot) {
             total -= entries(old);
-            self.links.remove_from_feed(old.principal.feed_index);
+            self.earlier.remove_from_feed(old.principal.feed_index);
         }
-        self.identities.foreign_entries.insert_mut(slot.1, total);
+        self.foreign_entries.insert_mut(slot.1, total);
         let item = FeedRef::Foreign(slot.0.clone(), slot.1);
-        self.links.add_to_feed(row.principal.feed_index, item);
+        self.earlier.add_to_feed(row.principal.feed_index, item);
         self.derive_entity(row.home_id, &row.principal);
-        self.identities.foreign.insert_mut(slot, row);
+        self.foreign.insert_mut(slot, row);
     }
 
     /// Stops counting principals, certificates or access keys of another Region.
     pub(super) fn release_foreign_entries(&mut self, home: HomeId, entries: usize) {
-        match self
-            .identities
-            .foreign_entries
-            .get(&home)
-            .map_or(0, |all| all.saturating_sub(entries))
-        {
-            0 => drop(self.identities.foreign_entries.remove_mut(&home)),
-            left => self.identities.foreign_entries.insert_mut(home, left),
+        match self.foreign_entries.get(&home).map_or(0, |all| all.saturating_sub(entries)) {
+            0 => drop(self.foreign_entries.remove_mut(&home)),
+            left => self.foreign_entries.insert_mut(home, left),
         }
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     pub(crate) fn put_principal(&mut self, principal: Principal) {
         let row = principal.arn.as_str().as_bytes();
         self.batch.put(Table::Principals, row, codec::encode(&principal));

@@ -2,7 +2,7 @@
 
 use keyward_model::{KeyId, KeyMaterialId, Timestamp};
 
-use crate::state::State;
+use crate::keys::KeysPart;
 
 /// The longest waiting period of a deletion.
 const WAIT_DAYS_MAX: u8 = 30;
@@ -18,10 +18,10 @@ pub struct Destruction {
     pub material: Option<KeyMaterialId>,
 }
 
-impl State {
+impl KeysPart {
     /// Returns the deletions and then the expiries that are due at `now`, each earliest first.
     pub fn destructions_due(&self, now: Timestamp) -> impl Iterator<Item = Destruction> {
-        let deletions = self.keys.deletions_due.keys().take_while(move |(date, _)| *date <= now);
+        let deletions = self.deletions_due.keys().take_while(move |(date, _)| *date <= now);
         let deletions = deletions.map(|&(date, key)| Destruction { date, key, material: None });
         let expiries = self.expiries().take_while(move |(date, ..)| *date <= now);
         deletions.chain(expiries.map(|(date, key, id)| Destruction {

@@ -12,8 +12,8 @@ use serde::{Deserialize, Deserializer, Serialize};
 
 use super::key_map::KeyIdHashBuilder;
 use crate::codec;
+use crate::keys::KeysPart;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -109,26 +109,26 @@ impl Grants {
     }
 }
 
-impl State {
+impl KeysPart {
     /// Returns a grant of a key.
     #[must_use]
     pub fn grant(&self, key: KeyId, id: GrantId) -> Option<&Arc<Grant>> {
-        self.keys.grants.rows.get(&(key, id))
+        self.grants.rows.get(&(key, id))
     }
 
     pub(crate) fn grant_count(&self, key: &KeyId) -> usize {
-        self.keys.grants.count(key)
+        self.grants.count(key)
     }
 
     /// Returns the grants of a key, for a decision.
     #[must_use]
     pub fn grant_set(&self, key: &KeyId) -> Option<&GrantSet> {
-        self.keys.grants.sets.get(key).map(|(_, set)| set)
+        self.grants.sets.get(key).map(|(_, set)| set)
     }
 
     /// Returns whether no grant was written between this state and a later one.
     pub(crate) fn has_grants_of(&self, later: &Self) -> bool {
-        self.keys.grants.rows.ptr_eq(&later.keys.grants.rows)
+        self.grants.rows.ptr_eq(&later.grants.rows)
     }
 
     /// Returns the grants of a key by id, beginning after `after`.
@@ -138,7 +138,7 @@ impl State {
         after: Option<GrantId>,
     ) -> impl Iterator<Item = &Arc<Grant>> {
         let from = after.map_or(Bound::Included((key, [0; 32])), |id| Bound::Excluded((key, id)));
-        let rows = self.keys.grants.rows.range((from, Bound::Unbounded));
+        let rows = self.grants.rows.range((from, Bound::Unbounded));
         rows.map(|(_, grant)| grant).take_while(move |grant| grant.key == key)
     }
 
@@ -152,28 +152,28 @@ impl State {
             Some((key, id)) => Bound::Excluded((arn.to_owned(), key, id)),
             None => Bound::Included((arn.to_owned(), KeyId::from_parts(false, [0; 16]), [0; 32])),
         };
-        let rows = self.keys.grants.by_retiring.range((from, Bound::Unbounded));
+        let rows = self.grants.by_retiring.range((from, Bound::Unbounded));
         rows.take_while(move |((retiring, ..), _)| retiring == arn).map(|(_, grant)| grant)
     }
 
     /// Inserts a new grant.
     pub(crate) fn index_grant(&mut self, grant: Arc<Grant>) {
-        self.budgets.footprint.put(None, &*grant);
-        self.keys.grants.insert(grant);
+        self.earlier.footprint.put(None, &*grant);
+        self.grants.insert(grant);
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, KeysPart> {
     pub(crate) fn create_grant(&mut self, grant: &Grant) -> Outcome {
-        let key = self.key_for(Operation::CreateGrant, grant.key)?;
+        let key = self.state.key_for(Operation::CreateGrant, grant.key)?;
         // Equal requests with a name have the same id.
         if self.state.grant(key.id, grant.id).is_some() {
             return DONE;
         }
-        if self.state.keys.grants.count(&key.id) >= GRANTS_PER_KEY_MAX {
+        if self.state.grants.count(&key.id) >= GRANTS_PER_KEY_MAX {
             return Err(KmsError::limit_exceeded(format!(
                 "{} has {GRANTS_PER_KEY_MAX} grants, the most allowed: retire or revoke some",
-                self.key_arn(&key)
+                self.state.key_arn(&key)
             )));
         }
         let grant = Grant { created: self.now, ..grant.clone() };
@@ -191,8 +191,8 @@ impl Tx<'_> {
 
     pub(crate) fn remove_grant(&mut self, grant: &Grant) {
         self.batch.delete(Table::Grants, codec::row_key(&(grant.key, grant.id)));
-        self.state.budgets.footprint.remove(grant);
-        self.state.keys.grants.remove(grant);
+        self.state.earlier.footprint.remove(grant);
+        self.state.grants.remove(grant);
     }
 
     pub(crate) fn put_grant(&mut self, grant: Arc<Grant>) {
@@ -211,12 +211,14 @@ mod tests {
 
     use super::*;
     use crate::keys::rows::Key;
+    use crate::state::State;
     use crate::store::Batch;
 
     #[test]
     fn a_key_cannot_exceed_its_limit_on_grants() {
         let (key, account, now) = (KeyId::from_random([1; 16]), AccountId::NONE, Timestamp(0));
-        let mut tx = Tx { state: &mut State::default(), batch: &mut Batch::default(), now };
+        let (state, batch) = (&mut KeysPart::default(), &mut Batch::default());
+        let mut tx = Tx::new(state, batch, now);
         tx.create_key(key, account, ("", &[].into(), &None), KeyType::default(), None, None)
             .unwrap();
         let created = Key::clone(tx.state.key(&key).unwrap());

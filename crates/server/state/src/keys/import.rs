@@ -7,7 +7,7 @@ use keyward_model::{AccountId, KeyId, KeyMaterialId, KmsError, Origin, Region, T
 use serde::{Deserialize, Serialize};
 
 use super::rows::{Key, Material};
-use crate::state::State;
+use crate::keys::KeysPart;
 
 /// The import of one key material in this Region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -123,7 +123,7 @@ impl Key {
     }
 }
 
-impl State {
+impl KeysPart {
     /// Whether the key exists, and this Region has the sealed token of that material.
     #[must_use]
     pub fn has_token(&self, key: &KeyId, material: &KeyMaterialId) -> bool {
@@ -132,12 +132,12 @@ impl State {
 
     /// Returns the imported materials that expire, with their dates and keys, earliest first.
     pub fn expiries(&self) -> impl Iterator<Item = (Timestamp, KeyId, KeyMaterialId)> {
-        self.keys.expiries.keys().copied()
+        self.expiries.keys().copied()
     }
 
     /// Returns the imported materials that were deleted after the deletion with that number.
     pub fn materials_deleted_after(&self, number: u64) -> impl Iterator<Item = &KeyMaterialId> {
-        self.keys.material_deletions.range(number + 1..).map(|(_, material)| material)
+        self.material_deletions.range(number + 1..).map(|(_, material)| material)
     }
 
     /// Returns the Regions of a key that have not imported its staged material, as far as this

@@ -21,18 +21,23 @@ use std::sync::Arc;
 use keyward_model::{AccountId, AliasName, KeyId, KeyMaterialId, KeyState, Timestamp};
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
+pub use self::destructions::Destruction;
 use self::grants::Grants;
-use self::import::MaterialDeletion;
-use self::key_map::{KeyIdHashBuilder, KeyMap};
-use self::multi_region::MultiRegionKey;
-use self::replica_deletion::DeletionSecret;
-use self::rows::{Alias, KeyUse, Tombstone};
+pub use self::grants::{Grant, GrantId};
+pub use self::import::{Import, ImportOptions, ImportType, MaterialDeletion};
+use self::key_map::KeyIdHashBuilder;
+use self::key_map::KeyMap;
+pub use self::multi_region::{
+    Epoch, InitialProperties, KeyUpdate, KeyView, Lineage, MultiRegionKey, OfferId, PrimaryOffer,
+    RelatedKey, ReplicationState, SharedProperties, Version,
+};
+pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
+pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
 use self::sizes::SharedPolicy;
 use crate::identities::document::BoundPolicy;
 use crate::invariants::Found;
 use crate::links::feed::FeedRef;
 use crate::load::{load_meta, load_table};
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the row with the time since when uses of keys are recorded.
@@ -40,9 +45,10 @@ pub(crate) const META_KEY_USES_SINCE: &[u8] = b"key_uses_since";
 /// Key of the row with the [`DeletionSecret`].
 const META_DELETION_SECRET: &[u8] = b"deletion_secret";
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct KeysPart {
+pub struct KeysPart {
+    pub(crate) earlier: crate::stores::StoresPart,
     by_id: KeyMap,
     account_keys: RedBlackTreeMapSync<(AccountId, KeyId), ()>,
     key_counts: RedBlackTreeMapSync<AccountId, u32>,
@@ -84,7 +90,7 @@ impl KeysPart {
         &self.tombstones
     }
 
-    pub(crate) fn multi_region(&self) -> &RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>> {
+    pub(crate) fn multi_region_rows(&self) -> &RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>> {
         &self.multi_region
     }
 
@@ -101,15 +107,13 @@ impl KeysPart {
     pub(crate) fn aliases(&self) -> &RedBlackTreeMapSync<(AccountId, AliasName), Arc<Alias>> {
         &self.aliases
     }
-}
 
-impl State {
     /// Returns since when uses of keys are recorded. `None` in a Region that an earlier version
     /// initialized, until the first use is recorded.
     #[must_use]
     #[inline]
     pub fn key_uses_since(&self) -> Option<Timestamp> {
-        self.keys.key_uses_since
+        self.key_uses_since
     }
 
     /// Returns the secret that proves this Region's own deletions ([`crate::ReplicaDeletion`]). `None`
@@ -117,16 +121,16 @@ impl State {
     #[must_use]
     #[inline]
     pub fn deletion_secret(&self) -> &Option<DeletionSecret> {
-        &self.keys.deletion_secret
+        &self.deletion_secret
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
-    state.keys.deletion_secret = load_meta(store, META_DELETION_SECRET)?;
-    state.keys.key_uses_since = load_meta(store, META_KEY_USES_SINCE)?;
+pub(crate) fn load(state: &mut KeysPart, store: &dyn Store) -> io::Result<()> {
+    state.deletion_secret = load_meta(store, META_DELETION_SECRET)?;
+    state.key_uses_since = load_meta(store, META_KEY_USES_SINCE)?;
     load_table(store, Table::MultiRegionKeys, |row| state.index_multi_region(Arc::new(row)))?;
     load_table(store, Table::KeyUses, |(key, used)| {
-        state.keys.key_uses.insert_mut(key, used);
+        state.key_uses.insert_mut(key, used);
     })?;
     load_table(store, Table::Tombstones, |row| state.index_tombstone(Arc::new(row)))?;
     load_table(store, Table::MaterialDeletions, |row| state.index_material_deletion(row))?;
@@ -135,7 +139,7 @@ pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
     load_table(store, Table::Grants, |row| state.index_grant(row))
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
+pub(crate) fn check(state: &KeysPart, found: &mut Found) {
     for key in state.keys() {
         let mut unless = |holds, fault| found.unless(holds, "key", key.id, fault);
         let needs_none = key.key_type.origin.is_imported() || key.store.is_some();
@@ -153,20 +157,19 @@ pub(crate) fn check(state: &State, found: &mut Found) {
             "has a wrong count of aliases",
         );
     }
-    for alias in state.keys.aliases.values() {
+    for alias in state.aliases.values() {
         let has_key = state.key(&alias.target).is_some_and(|key| key.account == alias.account);
         found.unless(has_key, "the name", &alias.name, "leads to no key of its account");
     }
-    for key in state.keys.grants.keys() {
+    for key in state.grants.keys() {
         found.unless(state.key(key).is_some(), "key", key, "has grants, and does not exist");
     }
     for key in state.keys().filter(|key| key.id.is_multi_region()) {
-        let has_row =
-            state.keys.multi_region.get(&key.id).is_some_and(|row| row.account == key.account);
+        let has_row = state.multi_region.get(&key.id).is_some_and(|row| row.account == key.account);
         found.unless(has_row, "key", key.id, "has no row for its replication");
     }
-    for row in state.keys.multi_region.values() {
-        let is_sent = state.links.feed().get(&row.feed_index) == Some(&FeedRef::Key(row.key));
+    for row in state.multi_region.values() {
+        let is_sent = state.feed().get(&row.feed_index) == Some(&FeedRef::Key(row.key));
         found.unless(is_sent, "key", row.key, "is missing in the feed to other Regions");
     }
     for (key, stored) in state.keys().filter_map(|key| Some((key, key.store.as_ref()?))) {
@@ -178,6 +181,7 @@ pub(crate) fn check(state: &State, found: &mut Found) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::state::State;
 
     #[test]
     fn an_alias_without_its_key_is_named() {

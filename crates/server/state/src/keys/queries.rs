@@ -8,20 +8,20 @@ use keyward_model::{AccountId, AliasName, KeyId, Region, Timestamp};
 use super::multi_region::MultiRegionKey;
 use super::rows::{Alias, Key, KeyUse, Tombstone};
 use crate::identities::document::BoundPolicy;
+use crate::keys::KeysPart;
 use crate::page::Page;
-use crate::state::State;
 
-impl State {
+impl KeysPart {
     /// Returns the policy of a key, which must be a key of this state.
     #[must_use]
     pub fn key_policy<'a>(&'a self, key: &'a Key) -> &'a BoundPolicy {
-        key.policy.as_deref().unwrap_or_else(|| &self.keys.default_key_policies[&key.account])
+        key.policy.as_deref().unwrap_or_else(|| &self.default_key_policies[&key.account])
     }
 
     /// Returns whether a rotation that `primary` has begun waits for a backup of this Region.
     #[must_use]
     pub fn holds_up_rotation_of(&self, primary: &Region) -> bool {
-        self.backups.waiting().keys().any(|(key, material)| {
+        self.waiting().keys().any(|(key, material)| {
             let pending = self.key(key).and_then(|key| key.pending_material());
             self.multi_region(key).and_then(|row| row.primary()) == Some(primary)
                 && pending.is_some_and(|pending| pending.id == *material)
@@ -38,30 +38,30 @@ impl State {
     /// Returns the key with that id.
     #[must_use]
     pub fn key(&self, id: &KeyId) -> Option<&Arc<Key>> {
-        self.keys.by_id.get(id)
+        self.by_id.get(id)
     }
 
     /// Returns the number of keys in the Region.
     #[must_use]
     pub fn key_count(&self) -> usize {
-        self.keys.by_id.size()
+        self.by_id.size()
     }
 
     /// Returns the number of keys that the account owns.
     #[must_use]
     pub fn account_key_count(&self, account: AccountId) -> u32 {
-        self.keys.key_counts.get(&account).copied().unwrap_or(0)
+        self.key_counts.get(&account).copied().unwrap_or(0)
     }
 
     /// Returns the account's alias of that name.
     #[must_use]
     pub fn alias(&self, account: AccountId, name: &AliasName) -> Option<&Arc<Alias>> {
-        self.keys.aliases.get(&(account, name.clone()))
+        self.aliases.get(&(account, name.clone()))
     }
 
     /// Returns the names of a key's aliases.
     pub fn alias_names(&self, key: KeyId) -> impl Iterator<Item = &AliasName> {
-        self.keys.key_aliases.get(&key).into_iter().flatten()
+        self.key_aliases.get(&key).into_iter().flatten()
     }
 
     /// Returns whether a key is an AWS managed key. Only such a key has a reserved alias.
@@ -73,12 +73,11 @@ impl State {
     /// Returns at most `limit` keys whose automatic rotation is due at `now`.
     #[must_use]
     pub fn rotations_due(&self, now: Timestamp, limit: usize) -> Vec<KeyId> {
-        self.keys
-            .rotations_due
+        self.rotations_due
             .iter()
             .take_while(|((due, _), ())| *due <= now)
             .map(|((_, key), ())| *key)
-            .filter(|key| !self.keys.open_rotations.contains_key(key))
+            .filter(|key| !self.open_rotations.contains_key(key))
             .take(limit)
             .collect()
     }
@@ -86,15 +85,14 @@ impl State {
     /// Returns at most `limit` keys with a pending material.
     #[must_use]
     pub fn open_rotations(&self, limit: usize) -> Vec<KeyId> {
-        self.keys.open_rotations.iter().map(|(key, ())| *key).take(limit).collect()
+        self.open_rotations.iter().map(|(key, ())| *key).take(limit).collect()
     }
 
     /// Returns at most `limit` keys whose waiting period is over at `now`, with their deletion
     /// dates.
     #[must_use]
     pub fn deletions_due(&self, now: Timestamp, limit: usize) -> Vec<(KeyId, Timestamp)> {
-        self.keys
-            .deletions_due
+        self.deletions_due
             .iter()
             .take_while(|((date, _), ())| *date <= now)
             .map(|((date, key), ())| (*key, *date))
@@ -105,58 +103,54 @@ impl State {
     /// Returns the number of keys that wait for their deletion.
     #[must_use]
     pub fn pending_deletion_count(&self) -> usize {
-        self.keys.deletions_due.size()
+        self.deletions_due.size()
     }
 
     /// Returns the number of the last deletion of a key, of imported key material, or of the
     /// credential of a custom key store.
     #[must_use]
     pub fn deletion_count(&self) -> u64 {
-        let of_key = self.keys.deletions.last().map_or(0, |(number, _)| *number);
-        let of_material = self.keys.material_deletions.last().map_or(0, |(number, _)| *number);
+        let of_key = self.deletions.last().map_or(0, |(number, _)| *number);
+        let of_material = self.material_deletions.last().map_or(0, |(number, _)| *number);
         of_key.max(of_material).max(self.last_credential_deletion())
     }
 
     /// Returns the tombstones of the keys that were deleted after the deletion with that number.
     pub fn deleted_after(&self, number: u64) -> impl Iterator<Item = &Arc<Tombstone>> {
-        self.keys
-            .deletions
+        self.deletions
             .range((Bound::Excluded(number), Bound::Unbounded))
-            .filter_map(|(_, key)| self.keys.tombstones.get(key))
+            .filter_map(|(_, key)| self.tombstones.get(key))
     }
 
     /// Returns the last recorded use of a key. A node may have used the key since, and not reported
     /// that yet.
     #[must_use]
     pub fn key_use(&self, key: &KeyId) -> Option<&KeyUse> {
-        self.keys.key_uses.get(key)
+        self.key_uses.get(key)
     }
 
     /// Returns the tombstone of a deleted key. `None` if a replica of the key was created again
     /// since.
     #[must_use]
     pub fn tombstone(&self, key: &KeyId) -> Option<&Arc<Tombstone>> {
-        self.keys.tombstones.get(key).filter(|_| !self.keys.by_id.contains_key(key))
+        self.tombstones.get(key).filter(|_| !self.by_id.contains_key(key))
     }
 
     /// Returns the replication row of a multi-Region key.
     #[must_use]
     pub fn multi_region(&self, key: &KeyId) -> Option<&Arc<MultiRegionKey>> {
-        self.keys.multi_region.get(key)
+        self.multi_region.get(key)
     }
 
     /// Returns the replication rows of all multi-Region keys, including deleted ones.
     pub fn multi_region_keys(&self) -> impl Iterator<Item = &Arc<MultiRegionKey>> {
-        self.keys.multi_region.values()
+        self.multi_region.values()
     }
 
     /// Returns the keys of all accounts, by account and id, beginning after `after`.
     pub fn keys_after(&self, after: Option<(AccountId, KeyId)>) -> impl Iterator<Item = &Arc<Key>> {
         let from = after.map_or(Bound::Unbounded, Bound::Excluded);
-        self.keys
-            .account_keys
-            .range((from, Bound::Unbounded))
-            .filter_map(|((_, id), ())| self.key(id))
+        self.account_keys.range((from, Bound::Unbounded)).filter_map(|((_, id), ())| self.key(id))
     }
 
     /// Lists the account's keys by id, beginning after `after`.
@@ -167,7 +161,6 @@ impl State {
             None => Bound::Included((account, KeyId::from_parts(false, [0; 16]))),
         };
         let entries = self
-            .keys
             .account_keys
             .range((from, Bound::Unbounded))
             .map(|((owner, id), ())| (*owner, *id))
@@ -197,7 +190,6 @@ impl State {
             }
             None => {
                 let entries = self
-                    .keys
                     .aliases
                     .iter()
                     .skip_while(|((owner, _), _)| *owner < account)
@@ -236,6 +228,6 @@ impl State {
 
     /// Returns all keys, in no particular order.
     pub fn keys(&self) -> impl Iterator<Item = &Arc<Key>> {
-        self.keys.by_id.values()
+        self.by_id.values()
     }
 }

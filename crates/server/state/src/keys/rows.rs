@@ -60,7 +60,7 @@ pub struct Key {
     /// The key policy. `None` for the default one.
     #[serde(with = "crate::codec::Since::<3>")]
     pub policy: Option<Arc<BoundPolicy>>,
-    /// Where the key is in a custom key store. Callers see its [`crate::State::key_state`].
+    /// Where the key is in a custom key store. Callers see its [`crate::KeysPart::key_state`].
     #[serde(with = "crate::codec::Since::<9>")]
     pub store: Option<Arc<StoredKey>>,
     /// The waiting period that ends at [`Self::deletion_date`]. Zero if it is not known.

@@ -15,7 +15,7 @@ use super::rows::{Alias, Key, Tombstone};
 use crate::budgets::sizes::{ALLOCATION, Charged, pairs, strings, tree};
 use crate::identities::document::Document;
 use crate::identities::sizes::{bindings, bound_policy, document};
-use crate::state::State;
+use crate::keys::KeysPart;
 
 /// A key policy in the order of its content.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -114,16 +114,16 @@ impl Charged for Grant {
     }
 }
 
-impl State {
+impl KeysPart {
     /// Counts a key, which replaces `old`. Returns the key with the shared copy of its policy.
     pub(super) fn charge_key(&mut self, old: Option<&Arc<Key>>, mut key: Arc<Key>) -> Arc<Key> {
         if let Some(policy) = &key.policy {
             let slot = (key.account, SharedPolicy(policy.document.clone()));
-            let known = self.keys.key_policies.get_key_value(&slot);
+            let known = self.key_policies.get_key_value(&slot);
             let (slot, keys) = known.map_or((slot, 0), |(slot, keys)| (slot.clone(), *keys));
             let shared = &slot.1.0;
             if keys == 0 {
-                self.budgets
+                self.earlier
                     .footprint
                     .update((key.account, shared_policy_bytes(shared)), u64::saturating_add);
             }
@@ -132,9 +132,9 @@ impl State {
             {
                 Arc::make_mut(policy).document = shared.clone();
             }
-            self.keys.key_policies.insert_mut(slot, keys + 1);
+            self.key_policies.insert_mut(slot, keys + 1);
         }
-        self.budgets.footprint.put(None, &*key);
+        self.earlier.footprint.put(None, &*key);
         if let Some(old) = old {
             self.release_key(old);
         }
@@ -142,15 +142,15 @@ impl State {
     }
 
     pub(super) fn release_key(&mut self, key: &Key) {
-        self.budgets.footprint.remove(key);
+        self.earlier.footprint.remove(key);
         let Some(policy) = &key.policy else { return };
         let slot = (key.account, SharedPolicy(policy.document.clone()));
-        match self.keys.key_policies.get_mut(&slot) {
+        match self.key_policies.get_mut(&slot) {
             Some(keys @ 2..) => *keys -= 1,
             _ => {
-                self.keys.key_policies.remove_mut(&slot);
+                self.key_policies.remove_mut(&slot);
                 let bytes = shared_policy_bytes(&policy.document);
-                self.budgets.footprint.update((key.account, bytes), u64::saturating_sub);
+                self.earlier.footprint.update((key.account, bytes), u64::saturating_sub);
             }
         }
     }

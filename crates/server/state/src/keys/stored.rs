@@ -5,8 +5,8 @@ use std::sync::Arc;
 use keyward_model::{CustomKeyStoreType, ErrorCode, KeyId, KeyState, KeyUsage, KmsError};
 
 use super::rows::Key;
+use crate::keys::KeysPart;
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::stores::command::NewStoredKey;
 use crate::stores::rows::{KeyStore, StoreRow, TokenTask};
 use crate::tx::Tx;
@@ -23,7 +23,7 @@ fn fits(new: &NewStoredKey, store_type: CustomKeyStoreType) -> bool {
         && new.stored.external_key.is_some() == is_external
 }
 
-impl State {
+impl KeysPart {
     /// Returns the key state that callers see. `Unavailable` follows from the key's store, so that
     /// the key has its own state again when the store is connected.
     #[must_use]
@@ -38,7 +38,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, KeysPart> {
     pub(crate) fn begin_key(&mut self, store: &KeyStore, key: KeyId) -> Outcome {
         store.require_connected()?;
         let Some(cluster) = store.cluster() else {
@@ -46,7 +46,7 @@ impl Tx<'_> {
         };
         self.check_new_key(key, store.account)?;
         if self.state.pending_key(cluster, key).is_none() {
-            self.add_pending_key(cluster, key, store.account, TokenTask::Generate);
+            self.stores().add_pending_key(cluster, key, store.account, TokenTask::Generate);
         }
         DONE
     }
@@ -67,7 +67,7 @@ impl Tx<'_> {
             ));
         }
         let intent = store.cluster().map(|cluster| {
-            self.pending(cluster, new.key, TokenTask::Generate).ok_or_else(|| {
+            self.state.pending(cluster, new.key, TokenTask::Generate).ok_or_else(|| {
                 KmsError::new(
                     ErrorCode::DependencyTimeoutException,
                     "the token took too long to generate the key, which will be destroyed: try again",
@@ -84,7 +84,7 @@ impl Tx<'_> {
             Some(Arc::new(new.stored.clone())),
         )?;
         if let Some(intent) = intent {
-            self.remove_store_row(&StoreRow::Pending(intent));
+            self.stores().remove_store_row(&StoreRow::Pending(intent));
         }
         DONE
     }
@@ -93,7 +93,7 @@ impl Tx<'_> {
     pub(super) fn destroy_in_token(&mut self, key: &Key) {
         let store = key.store.as_ref().and_then(|stored| self.state.key_store(&stored.store));
         if let Some(cluster) = store.and_then(|store| store.cluster()).map(str::to_owned) {
-            self.add_pending_key(&cluster, key.id, key.account, TokenTask::Destroy);
+            self.stores().add_pending_key(&cluster, key.id, key.account, TokenTask::Destroy);
         }
     }
 }

@@ -8,8 +8,8 @@ use keyward_usage::{KeyLifetime, Query, Report, ReportBuilder};
 
 use super::rows::Key;
 use super::writes::key_row;
+use crate::keys::KeysPart;
 use crate::records::usage::{Entry, check_time, decode, scan};
-use crate::state::State;
 use crate::store::{StoreSnapshot, Table};
 use crate::tx::Tx;
 
@@ -21,7 +21,7 @@ impl Key {
     }
 }
 
-impl State {
+impl KeysPart {
     /// Computes a report from the rows of this state's store. Blocks on the disk. Fails with
     /// `TimedOut` once `goes_on` returns false.
     pub fn usage_report(
@@ -48,7 +48,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, KeysPart> {
     /// Handles a change of a key's deletion date. Scheduling a deletion ends the charge for the key.
     /// After a cancellation, AWS charges as if the deletion had never been scheduled.
     pub(super) fn update_lifetime(
@@ -60,6 +60,7 @@ impl Tx<'_> {
         if before == after {
             return;
         }
-        self.move_lifetime(&key_row(key), before, after, &key.lifetime(Some(self.date())));
+        let lifetime = key.lifetime(Some(self.date()));
+        self.records().move_lifetime(&key_row(key), before, after, &lifetime);
     }
 }

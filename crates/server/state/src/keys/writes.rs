@@ -12,8 +12,8 @@ use super::rows::{Alias, Key, KeyUse, Tombstone};
 use super::{META_DELETION_SECRET, META_KEY_USES_SINCE};
 use crate::codec;
 use crate::identities::document::default_key_policy;
+use crate::keys::KeysPart;
 use crate::links::feed::FeedRef;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -27,55 +27,54 @@ fn alias_row(alias: &Alias) -> Vec<u8> {
     format!("{}/{}", alias.account, alias.name).into_bytes()
 }
 
-impl State {
+impl KeysPart {
     /// Inserts or replaces a key and its index entries.
     pub(crate) fn index_key(&mut self, key: Arc<Key>) {
-        let old = self.keys.by_id.get(&key.id).cloned();
+        let old = self.by_id.get(&key.id).cloned();
         let key = self.charge_key(old.as_ref(), key);
         match old {
             Some(old) => self.unschedule(&old),
             None => {
                 if let Some(stored) = &key.store {
-                    self.stores.add_key(key.id, stored);
+                    self.earlier.add_stored_key(key.id, stored);
                 }
-                self.keys.account_keys.insert_mut((key.account, key.id), ());
-                let count = self.keys.key_counts.get(&key.account).copied().unwrap_or(0);
-                self.keys.key_counts.insert_mut(key.account, count + 1);
+                self.account_keys.insert_mut((key.account, key.id), ());
+                let count = self.key_counts.get(&key.account).copied().unwrap_or(0);
+                self.key_counts.insert_mut(key.account, count + 1);
                 if count == 0 {
-                    self.keys
-                        .default_key_policies
+                    self.default_key_policies
                         .insert_mut(key.account, default_key_policy(key.account));
                 }
             }
         }
         // Only the primary Region rotates a multi-Region key.
         let is_replica =
-            self.keys.multi_region.get(&key.id).and_then(|row| row.primary()).is_some_and(
-                |primary| self.region.as_ref().is_some_and(|facts| facts.region != *primary),
-            );
+            self.multi_region.get(&key.id).and_then(|row| row.primary()).is_some_and(|primary| {
+                self.region.as_ref().is_some_and(|facts| facts.region != *primary)
+            });
         if key.rotation.enabled && key.state == KeyState::Enabled && !is_replica {
-            self.keys.rotations_due.insert_mut((key.rotation.next, key.id), ());
+            self.rotations_due.insert_mut((key.rotation.next, key.id), ());
         }
         for expiry in key.expiries() {
-            self.keys.expiries.insert_mut(expiry, ());
+            self.expiries.insert_mut(expiry, ());
         }
         if key.pending_material().is_some() && key.staged_material().is_none() && !is_replica {
-            self.keys.open_rotations.insert_mut(key.id, ());
+            self.open_rotations.insert_mut(key.id, ());
         }
         if let Some(date) = key.deletion_date {
-            self.keys.deletions_due.insert_mut((date, key.id), ());
+            self.deletions_due.insert_mut((date, key.id), ());
         }
-        self.keys.by_id.insert_mut(key.id, key);
+        self.by_id.insert_mut(key.id, key);
     }
 
     pub(super) fn index_multi_region(&mut self, row: Arc<MultiRegionKey>) {
-        self.budgets.footprint.put(self.keys.multi_region.get(&row.key), &row);
-        if let Some(old) = self.keys.multi_region.get(&row.key) {
-            self.links.remove_from_feed(old.feed_index);
+        self.earlier.footprint.put(self.multi_region.get(&row.key), &row);
+        if let Some(old) = self.multi_region.get(&row.key) {
+            self.earlier.remove_from_feed(old.feed_index);
         }
-        self.links.add_to_feed(row.feed_index, FeedRef::Key(row.key));
-        let key = self.keys.by_id.get(&row.key).cloned();
-        self.keys.multi_region.insert_mut(row.key, row);
+        self.earlier.add_to_feed(row.feed_index, FeedRef::Key(row.key));
+        let key = self.by_id.get(&row.key).cloned();
+        self.multi_region.insert_mut(row.key, row);
         // Only the primary Region rotates the key. If another Region is primary now, the key's
         // index entries change.
         if let Some(key) = key {
@@ -86,53 +85,53 @@ impl State {
     pub(super) fn index_tombstone(&mut self, tombstone: Arc<Tombstone>) {
         // A replica can be deleted, created again, and deleted again. Only the last deletion
         // counts.
-        if let Some(old) = self.keys.tombstones.get(&tombstone.key) {
-            self.keys.deletions.remove_mut(&old.number);
+        if let Some(old) = self.tombstones.get(&tombstone.key) {
+            self.deletions.remove_mut(&old.number);
         }
-        self.budgets.footprint.put(self.keys.tombstones.get(&tombstone.key), &tombstone);
-        self.keys.deletions.insert_mut(tombstone.number, tombstone.key);
-        self.keys.tombstones.insert_mut(tombstone.key, tombstone);
+        self.earlier.footprint.put(self.tombstones.get(&tombstone.key), &tombstone);
+        self.deletions.insert_mut(tombstone.number, tombstone.key);
+        self.tombstones.insert_mut(tombstone.key, tombstone);
     }
 
     pub(crate) fn index_alias(&mut self, alias: Arc<Alias>) {
         let slot = (alias.account, alias.name.clone());
-        if let Some(old) = self.keys.aliases.get(&slot).cloned() {
+        if let Some(old) = self.aliases.get(&slot).cloned() {
             self.remove_alias(&old);
         }
         let names = self.alias_names(alias.target).chain([&alias.name]).cloned().collect();
-        self.keys.key_aliases.insert_mut(alias.target, names);
-        self.budgets.footprint.put(None, &*alias);
-        self.keys.aliases.insert_mut(slot, alias);
+        self.key_aliases.insert_mut(alias.target, names);
+        self.earlier.footprint.put(None, &*alias);
+        self.aliases.insert_mut(slot, alias);
     }
 
     pub(crate) fn remove_alias(&mut self, alias: &Alias) {
-        self.budgets.footprint.remove(alias);
-        self.keys.aliases.remove_mut(&(alias.account, alias.name.clone()));
-        match self.keys.key_aliases.get_mut(&alias.target) {
+        self.earlier.footprint.remove(alias);
+        self.aliases.remove_mut(&(alias.account, alias.name.clone()));
+        match self.key_aliases.get_mut(&alias.target) {
             Some(names) if names.len() > 1 => drop(names.remove(&alias.name)),
-            _ => drop(self.keys.key_aliases.remove_mut(&alias.target)),
+            _ => drop(self.key_aliases.remove_mut(&alias.target)),
         }
     }
 
     pub(super) fn index_material_deletion(&mut self, deletion: MaterialDeletion) {
-        if let Some(old) = self.keys.last_material_deletions.get(&deletion.material) {
-            self.keys.material_deletions.remove_mut(&old.number);
-            self.budgets.footprint.remove(old);
+        if let Some(old) = self.last_material_deletions.get(&deletion.material) {
+            self.material_deletions.remove_mut(&old.number);
+            self.earlier.footprint.remove(old);
         }
-        self.budgets.footprint.put(None, &deletion);
-        self.keys.material_deletions.insert_mut(deletion.number, deletion.material);
-        self.keys.last_material_deletions.insert_mut(deletion.material, deletion);
+        self.earlier.footprint.put(None, &deletion);
+        self.material_deletions.insert_mut(deletion.number, deletion.material);
+        self.last_material_deletions.insert_mut(deletion.material, deletion);
     }
 
     /// Removes a key from the indexes of rotations, deletions and expiry dates.
     fn unschedule(&mut self, key: &Key) {
-        self.keys.rotations_due.remove_mut(&(key.rotation.next, key.id));
-        self.keys.open_rotations.remove_mut(&key.id);
+        self.rotations_due.remove_mut(&(key.rotation.next, key.id));
+        self.open_rotations.remove_mut(&key.id);
         if let Some(date) = key.deletion_date {
-            self.keys.deletions_due.remove_mut(&(date, key.id));
+            self.deletions_due.remove_mut(&(date, key.id));
         }
         for expiry in key.expiries() {
-            self.keys.expiries.remove_mut(&expiry);
+            self.expiries.remove_mut(&expiry);
         }
     }
 
@@ -141,21 +140,21 @@ impl State {
         self.unschedule(key);
         self.release_key(key);
         if let Some(stored) = &key.store {
-            self.stores.remove_key(stored);
+            self.earlier.remove_stored_key(stored);
         }
-        self.keys.account_keys.remove_mut(&(key.account, key.id));
+        self.account_keys.remove_mut(&(key.account, key.id));
         match self.account_key_count(key.account) {
             0 | 1 => {
-                self.keys.key_counts.remove_mut(&key.account);
-                self.keys.default_key_policies.remove_mut(&key.account);
+                self.key_counts.remove_mut(&key.account);
+                self.default_key_policies.remove_mut(&key.account);
             }
-            count => self.keys.key_counts.insert_mut(key.account, count - 1),
+            count => self.key_counts.insert_mut(key.account, count - 1),
         }
-        self.keys.by_id.remove_mut(&key.id);
+        self.by_id.remove_mut(&key.id);
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, KeysPart> {
     /// Counts the materials that a key gains, in whatever way, and lets them wait under the rule.
     fn note_new_materials(&mut self, before: Option<&Key>, key: &Key) {
         if self.state.version() < RegionVersion::JOURNAL
@@ -168,7 +167,7 @@ impl Tx<'_> {
             key.materials.iter().map(|it| it.id).filter(|id| key.has_token(id)).collect()
         };
         for &material in held(key).difference(&before.map(held).unwrap_or_default()) {
-            self.note_new_material(key.id, material);
+            self.backups().note_new_material(key.id, material);
         }
     }
 
@@ -195,7 +194,7 @@ impl Tx<'_> {
 
     pub(crate) fn put_deletion_secret(&mut self, secret: DeletionSecret) {
         self.batch.put(Table::Meta, META_DELETION_SECRET, codec::encode(&secret));
-        self.state.keys.deletion_secret = Some(secret);
+        self.state.deletion_secret = Some(secret);
     }
 
     pub(crate) fn put_token(&mut self, material: &keyward_model::KeyMaterialId, token: &[u8]) {
@@ -204,12 +203,12 @@ impl Tx<'_> {
 
     pub(crate) fn put_key_use(&mut self, key: KeyId, used: KeyUse) {
         self.batch.put(Table::KeyUses, *key.bytes(), codec::encode(&(key, used)));
-        self.state.keys.key_uses.insert_mut(key, used);
+        self.state.key_uses.insert_mut(key, used);
     }
 
     pub(crate) fn put_key_uses_since(&mut self, since: Timestamp) {
         self.batch.put(Table::Meta, META_KEY_USES_SINCE, codec::encode(&since));
-        self.state.keys.key_uses_since = Some(since);
+        self.state.key_uses_since = Some(since);
     }
 
     /// Removes a key with its tokens, aliases, grants and last use.
@@ -225,7 +224,7 @@ impl Tx<'_> {
         for grant in self.state.grants_of(key.id, None).cloned().collect::<Vec<_>>() {
             self.remove_grant(&grant);
         }
-        if self.state.keys.key_uses.remove_mut(&key.id) {
+        if self.state.key_uses.remove_mut(&key.id) {
             self.batch.delete(Table::KeyUses, key.id.bytes());
         }
         self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.date())));

@@ -3,7 +3,7 @@
 use keyward_model::limits::AUTHORITY_BYTES_MAX;
 use keyward_model::{KmsError, Region, Timestamp};
 
-use crate::state::State;
+use crate::links::LinksPart;
 
 /// The latest time that is accepted from another Region, in milliseconds: the year 3237. It keeps
 /// sums of times from overflowing.
@@ -26,7 +26,7 @@ pub(crate) fn check_authority_size(region: &Region, certificate: &[u8]) -> Resul
     )))
 }
 
-impl State {
+impl LinksPart {
     /// Rejects a row whose home Region has the id of another Region.
     pub(crate) fn check_home(
         &self,

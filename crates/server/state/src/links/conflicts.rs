@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 use super::META_CONFLICTS;
 use crate::codec;
 use crate::ids::{HistoryId, HomeId};
+use crate::links::LinksPart;
 use crate::outcome::{DONE, Outcome};
 use crate::store::Table;
 use crate::tx::Tx;
@@ -83,14 +84,14 @@ pub struct Conflicts {
     pub compared: BTreeMap<HomeId, HistoryId>,
 }
 
-impl Tx<'_> {
+impl Tx<'_, LinksPart> {
     pub(crate) fn report_conflicts(&mut self, region: &Region, found: Vec<(String, ConflictKind)>) {
         if found.is_empty() {
             return;
         }
         // Several lost changes can disable one principal.
         let found: BTreeSet<_> = found.into_iter().collect();
-        let mut conflicts = Conflicts::clone(&self.state.links.conflicts);
+        let mut conflicts = Conflicts::clone(&self.state.conflicts);
         conflicts.count += found.len() as u64;
         conflicts.listed.extend(found.into_iter().map(|(subject, kind)| Conflict {
             region: region.clone(),
@@ -104,7 +105,7 @@ impl Tx<'_> {
 
     /// Dismisses the first `count` conflicts that the Region ever had.
     pub(crate) fn dismiss_conflicts(&mut self, count: u64) -> Outcome {
-        let mut conflicts = Conflicts::clone(&self.state.links.conflicts);
+        let mut conflicts = Conflicts::clone(&self.state.conflicts);
         conflicts.dismissed = count.clamp(conflicts.dismissed, conflicts.count);
         let open = usize::try_from(conflicts.open()).unwrap_or(usize::MAX);
         conflicts.listed.drain(..conflicts.listed.len().saturating_sub(open));
@@ -114,6 +115,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_conflicts(&mut self, conflicts: Conflicts) {
         self.batch.put(Table::Meta, META_CONFLICTS, codec::encode(&conflicts));
-        self.state.links.conflicts = Arc::new(conflicts);
+        self.state.conflicts = Arc::new(conflicts);
     }
 }

@@ -10,7 +10,6 @@ use super::{LinksPart, META_FEED_RUNS};
 use crate::codec;
 use crate::ids::{Fingerprint, HistoryId};
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -50,11 +49,11 @@ impl LinksPart {
     }
 }
 
-impl State {
+impl LinksPart {
     /// Returns the id of the feed's current run, or zero if there is none.
     #[must_use]
     pub fn feed_run(&self) -> u64 {
-        self.links.feed_runs.last().map_or(0, |run| run.id)
+        self.feed_runs.last().map_or(0, |run| run.id)
     }
 
     /// Returns whether another Region's position shows a change that another history made after this
@@ -73,7 +72,7 @@ impl State {
     /// lost changes without knowing it.
     #[must_use]
     pub fn has_lost_changes_before(&self, cursor: &Cursor) -> bool {
-        let mut from_its_run = self.links.feed_runs.iter().skip_while(|run| run.id != cursor.run);
+        let mut from_its_run = self.feed_runs.iter().skip_while(|run| run.id != cursor.run);
         let is_unknown = cursor.run != 0 && from_its_run.next().is_none();
         let end =
             from_its_run.find(|_| cursor.run != 0).map_or(self.feed_head(), |next| next.after);
@@ -83,13 +82,13 @@ impl State {
     /// Returns the feed index of the last change.
     #[must_use]
     pub fn feed_head(&self) -> u64 {
-        self.links.feed.last().map_or(0, |(index, _)| *index)
+        self.feed.last().map_or(0, |(index, _)| *index)
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, LinksPart> {
     pub(crate) fn begin_feed_run(&mut self, id: u64) -> Outcome {
-        let known = &self.state.links.feed_runs;
+        let known = &self.state.feed_runs;
         if known.iter().all(|run| run.id != id) {
             let kept = known.iter().skip((known.len() + 1).saturating_sub(FEED_RUNS_MAX));
             let run = FeedRun { id, after: self.state.feed_head() };
@@ -100,6 +99,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_feed_runs(&mut self, runs: Vec<FeedRun>) {
         self.batch.put(Table::Meta, META_FEED_RUNS, codec::encode(&runs));
-        self.state.links.feed_runs = Arc::new(runs);
+        self.state.feed_runs = Arc::new(runs);
     }
 }

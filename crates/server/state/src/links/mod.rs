@@ -15,12 +15,13 @@ use std::sync::Arc;
 use keyward_model::Region;
 use rpds::RedBlackTreeMapSync;
 
-use self::conflicts::Conflicts;
-use self::feed::{FeedRef, FeedRun};
-use self::rows::{PeerRegion, RegionKey};
+pub use self::conflicts::{Conflict, ConflictKind, Conflicts};
+use self::feed::FeedRef;
+pub use self::feed::FeedRun;
+pub use self::rows::{ChangeToken, Cursor, PeerRegion, RegionKey};
+pub use self::trust::{LinkTrust, TrustedKeys};
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the row with the runs of the feed.
@@ -30,9 +31,10 @@ const META_CONFLICTS: &[u8] = b"conflicts";
 /// Key of the row with the Region's key pair for material from other Regions.
 const META_REGION_KEY: &[u8] = b"region_key";
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct LinksPart {
+pub struct LinksPart {
+    pub(crate) earlier: crate::budgets::BudgetsPart,
     /// The latest runs of the feed, oldest first.
     feed_runs: Arc<Vec<FeedRun>>,
     /// The conflicts between histories.
@@ -49,42 +51,40 @@ impl LinksPart {
     pub(crate) fn feed(&self) -> &RedBlackTreeMapSync<u64, FeedRef> {
         &self.feed
     }
-}
 
-impl State {
     /// Returns the latest runs of the feed, oldest first.
     #[must_use]
     #[inline]
     pub fn feed_runs(&self) -> &Arc<Vec<FeedRun>> {
-        &self.links.feed_runs
+        &self.feed_runs
     }
 
     /// Returns the conflicts between histories.
     #[must_use]
     #[inline]
     pub fn conflicts(&self) -> &Arc<Conflicts> {
-        &self.links.conflicts
+        &self.conflicts
     }
 
     /// Returns the key pair that other Regions seal material to. `None` until it is needed.
     #[must_use]
     #[inline]
     pub fn region_key(&self) -> &Option<Arc<RegionKey>> {
-        &self.links.region_key
+        &self.region_key
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
-    state.links.feed_runs = load_meta(store, META_FEED_RUNS)?.unwrap_or_default();
-    state.links.conflicts = load_meta(store, META_CONFLICTS)?.unwrap_or_default();
-    state.links.region_key = load_meta(store, META_REGION_KEY)?;
+pub(crate) fn load(state: &mut LinksPart, store: &dyn Store) -> io::Result<()> {
+    state.feed_runs = load_meta(store, META_FEED_RUNS)?.unwrap_or_default();
+    state.conflicts = load_meta(store, META_CONFLICTS)?.unwrap_or_default();
+    state.region_key = load_meta(store, META_REGION_KEY)?;
     load_table(store, Table::PeerRegions, |peer: Arc<PeerRegion>| {
-        Arc::make_mut(&mut state.links.peer_regions).insert(peer.region.clone(), peer);
+        Arc::make_mut(&mut state.peer_regions).insert(peer.region.clone(), peer);
     })
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
-    if let Some(key) = &state.links.region_key {
+pub(crate) fn check(state: &LinksPart, found: &mut Found) {
+    if let Some(key) = &state.region_key {
         found.unless(
             state.can_open(&key.private_key),
             "the Region's",

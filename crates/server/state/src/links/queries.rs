@@ -6,9 +6,9 @@ use keyward_model::Region;
 
 use super::rows::{ChangeToken, PeerRegion};
 use crate::ids::HomeId;
-use crate::state::State;
+use crate::links::LinksPart;
 
-impl State {
+impl LinksPart {
     /// Returns the ids of this Region and then of the linked ones.
     pub fn homes(&self) -> impl Iterator<Item = HomeId> {
         std::iter::once(self.region_id()).chain(self.peer_regions().map(|peer| peer.region_id))
@@ -24,12 +24,12 @@ impl State {
     /// Returns the linked Region of that name.
     #[must_use]
     pub fn peer_region(&self, region: &Region) -> Option<&Arc<PeerRegion>> {
-        self.links.peer_regions.get(region)
+        self.peer_regions.get(region)
     }
 
     /// Returns all linked Regions, by name.
     pub fn peer_regions(&self) -> impl Iterator<Item = &Arc<PeerRegion>> {
-        self.links.peer_regions.values()
+        self.peer_regions.values()
     }
 
     /// Returns the token that names the change with that feed index.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::PeerRegion;
 use crate::ids::HomeId;
-use crate::state::State;
+use crate::links::LinksPart;
 
 /// The keys that the principals of another Region can use and manage here.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -50,7 +50,7 @@ impl PeerRegion {
     }
 }
 
-impl State {
+impl LinksPart {
     /// Returns the name of the Region `home` and what its link names, if that link is narrow.
     #[must_use]
     pub fn narrow_link(&self, home: &HomeId) -> Option<(&Region, &LinkTrust)> {

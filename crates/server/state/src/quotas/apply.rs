@@ -9,23 +9,24 @@ use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
 use super::META_QUOTAS;
 use crate::codec;
 use crate::outcome::{DONE, Outcome, Reply};
+use crate::quotas::QuotasPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, QuotasPart> {
     pub(crate) fn put_quotas(&mut self, quotas: &[Quota], profile: bool) -> Outcome {
         for quota in quotas {
             // The node that proposed this has checked the quotas too, but on an earlier state.
             self.state.check_quota(quota)?;
         }
         let added = quotas.iter().filter(|quota| self.state.quota(&quota.name).is_none()).count();
-        if self.state.quotas.by_name.size() + added > QUOTAS_MAX {
+        if self.state.by_name.size() + added > QUOTAS_MAX {
             return Err(KmsError::new(
                 ErrorCode::LimitExceededException,
                 format!("there would be more than {QUOTAS_MAX} quotas, the most allowed"),
             ));
         }
-        let revision = self.state.quotas.revision + 1;
+        let revision = self.state.revision + 1;
         self.put_quotas_revision(revision);
         if profile {
             let old: Vec<QuotaName> = self
@@ -44,7 +45,7 @@ impl Tx<'_> {
 
     pub(crate) fn delete_quota(&mut self, name: &QuotaName) -> Outcome {
         self.state.existing_quota(name)?;
-        self.put_quotas_revision(self.state.quotas.revision + 1);
+        self.put_quotas_revision(self.state.revision + 1);
         self.remove_quota(name);
         DONE
     }
@@ -63,7 +64,6 @@ impl Tx<'_> {
         };
         let old: Vec<BucketId> = self
             .state
-            .quotas
             .quota_use
             .iter()
             .filter(|(bucket, used)| is_over(bucket, used))
@@ -75,28 +75,28 @@ impl Tx<'_> {
 
     pub(crate) fn put_quota(&mut self, quota: Quota) {
         self.batch.put(Table::Quotas, codec::row_key(&quota.name), codec::encode(&quota));
-        self.state.quotas.by_name.insert_mut(quota.name.clone(), Arc::new(quota));
+        self.state.by_name.insert_mut(quota.name.clone(), Arc::new(quota));
     }
 
     fn remove_quota(&mut self, name: &QuotaName) {
         self.batch.delete(Table::Quotas, codec::row_key(name));
-        self.state.quotas.by_name.remove_mut(name);
+        self.state.by_name.remove_mut(name);
     }
 
     pub(crate) fn put_quotas_revision(&mut self, revision: u64) {
         self.batch.put(Table::Meta, META_QUOTAS, codec::encode(&revision));
-        self.state.quotas.revision = revision;
+        self.state.revision = revision;
     }
 
     pub(crate) fn put_quota_use(&mut self, bucket: &BucketId, used: WindowUse) {
         let row = codec::encode(&(bucket, used));
         self.batch.put(Table::QuotaUse, codec::row_key(bucket), row);
-        self.state.quotas.quota_use.insert_mut(bucket.clone(), used);
+        self.state.quota_use.insert_mut(bucket.clone(), used);
     }
 
     fn remove_quota_use(&mut self, bucket: &BucketId) {
         self.batch.delete(Table::QuotaUse, codec::row_key(bucket));
-        self.state.quotas.quota_use.remove_mut(bucket);
+        self.state.quota_use.remove_mut(bucket);
     }
 }
 
@@ -144,16 +144,16 @@ mod tests {
         for quota in before.quotas() {
             rows.put(Table::Quotas, codec::row_key(&quota.name), codec::encode(quota));
         }
-        for (bucket, used) in &before.quotas.quota_use {
+        for (bucket, used) in &before.quota_use {
             rows.put(Table::QuotaUse, codec::row_key(bucket), codec::encode(&(bucket, used)));
         }
-        rows.put(Table::Meta, META_QUOTAS, codec::encode(&before.quotas.revision));
+        rows.put(Table::Meta, META_QUOTAS, codec::encode(&before.revision));
         rows.changes.extend(batch.changes);
         store.write(rows, false).expect("written");
         let read = State::load(&store).expect("read");
-        assert_eq!(read.quotas.by_name, state.quotas.by_name);
-        assert_eq!(read.quotas.quota_use, state.quotas.quota_use);
-        assert_eq!(read.quotas.revision, state.quotas.revision);
+        assert_eq!(read.by_name, state.by_name);
+        assert_eq!(read.quota_use, state.quota_use);
+        assert_eq!(read.revision, state.revision);
         outcome
     }
 
@@ -181,11 +181,11 @@ mod tests {
             |state: &State, account| state.quota_of(&bucket(account)).map(|q| q.limits[0].limit);
         let other = "444455556666".parse().expect("an account");
         assert_eq!((limit(&state, account), limit(&state, other)), (Some(500), Some(100)));
-        let before = state.quotas.revision;
+        let before = state.revision;
         let name = QuotaName { scope: Scope::Account(account), covers: Covers::All };
         assert!(run(&mut state, 2, 2, Command::DeleteQuota { name: name.clone() }).is_ok());
         assert_eq!(limit(&state, account), Some(100));
-        assert!(state.quotas.revision > before);
+        assert!(state.revision > before);
         let error = run(&mut state, 3, 3, Command::DeleteQuota { name }).unwrap_err();
         assert_eq!(error.code, ErrorCode::NotFoundException);
     }
@@ -201,7 +201,7 @@ mod tests {
         let rejected =
             run(&mut state, 2, 2, put(vec![quota(Scope::EachPrincipal, 5), invalid], false));
         assert_eq!(rejected.unwrap_err().code, ErrorCode::ValidationException);
-        assert_eq!((state.quotas().count(), state.quotas.revision), (0, 0));
+        assert_eq!((state.quotas().count(), state.revision), (0, 0));
     }
 
     #[test]

@@ -11,43 +11,43 @@ use rpds::RedBlackTreeMapSync;
 
 use crate::invariants::Found;
 use crate::load::{load_meta, load_table};
-use crate::state::State;
 use crate::store::{Store, Table};
 
 /// Key of the row with the revision of the quotas.
 const META_QUOTAS: &[u8] = b"quotas";
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct QuotasPart {
+pub struct QuotasPart {
+    pub(crate) earlier: crate::keys::KeysPart,
     /// Increases with every change of a quota.
     revision: u64,
     by_name: RedBlackTreeMapSync<QuotaName, Arc<Quota>>,
     quota_use: RedBlackTreeMapSync<BucketId, WindowUse>,
 }
 
-impl State {
+impl QuotasPart {
     /// Returns a number that increases with every change of a quota.
     #[must_use]
     #[inline]
     pub fn quotas_revision(&self) -> u64 {
-        self.quotas.revision
+        self.revision
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
-    state.quotas.revision = load_meta(store, META_QUOTAS)?.unwrap_or_default();
+pub(crate) fn load(state: &mut QuotasPart, store: &dyn Store) -> io::Result<()> {
+    state.revision = load_meta(store, META_QUOTAS)?.unwrap_or_default();
     load_table(store, Table::Quotas, |quota: Arc<Quota>| {
-        state.quotas.by_name.insert_mut(quota.name.clone(), quota);
+        state.by_name.insert_mut(quota.name.clone(), quota);
     })?;
     load_table(store, Table::QuotaUse, |(bucket, used)| {
-        state.quotas.quota_use.insert_mut(bucket, used);
+        state.quota_use.insert_mut(bucket, used);
     })
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
+pub(crate) fn check(state: &QuotasPart, found: &mut Found) {
     for quota in state.quotas() {
-        let is_counted = quota.revision <= state.quotas.revision;
+        let is_counted = quota.revision <= state.revision;
         found.unless(is_counted, "quota", &quota.name, "has a later revision than the Region");
     }
 }

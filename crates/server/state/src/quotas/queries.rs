@@ -5,31 +5,31 @@ use std::sync::Arc;
 use keyward_model::{ErrorCode, KmsError, RegionVersion};
 use keyward_quota::{BucketId, Quota, QuotaName, Scope, WindowUse};
 
-use crate::state::State;
+use crate::quotas::QuotasPart;
 
-impl State {
+impl QuotasPart {
     /// Returns the quota of that name.
     #[must_use]
     pub fn quota(&self, name: &QuotaName) -> Option<&Arc<Quota>> {
-        self.quotas.by_name.get(name)
+        self.by_name.get(name)
     }
 
     /// Returns the quota that applies to a bucket: the one for exactly this account or principal if
     /// it exists, or else the general one.
     #[must_use]
     pub fn quota_of(&self, bucket: &BucketId) -> Option<&Arc<Quota>> {
-        bucket.names().iter().find_map(|name| self.quotas.by_name.get(name))
+        bucket.names().iter().find_map(|name| self.by_name.get(name))
     }
 
     /// Returns all quotas, by name.
     pub fn quotas(&self) -> impl Iterator<Item = &Arc<Quota>> {
-        self.quotas.by_name.values()
+        self.by_name.values()
     }
 
     /// Returns the recorded use of a quota per minute or per day. The record may be a second old.
     #[must_use]
     pub fn quota_use(&self, bucket: &BucketId) -> Option<WindowUse> {
-        self.quotas.quota_use.get(bucket).copied()
+        self.quota_use.get(bucket).copied()
     }
 
     /// Checks that a quota may be set: its limits are consistent, and the principal or key store

@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
+use crate::records::RecordsPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -117,21 +118,21 @@ impl AuditChain {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, RecordsPart> {
     pub(crate) fn commit_audit_head(&mut self, commit: &AuditCommit) -> Outcome {
         let node = commit.node;
-        let mut chain = self.state.records.audit_chains.get(&node).cloned().unwrap_or_default();
+        let mut chain = self.state.audit_chains.get(&node).cloned().unwrap_or_default();
         Arc::make_mut(&mut chain).add(commit, self.date())?;
         let recorded = commit.recorded_changes.min(self.state.last_authored());
         Arc::make_mut(&mut chain).recorded_changes = recorded.max(chain.recorded_changes);
         self.note_losses(commit);
         self.batch.put(Table::AuditChains, node.to_be_bytes(), codec::encode(&(node, &chain)));
-        if Arc::make_mut(&mut self.state.records.audit_chains).insert(node, chain).is_none() {
-            let nodes = self.state.records.audit_chains.keys().rev().copied();
+        if Arc::make_mut(&mut self.state.audit_chains).insert(node, chain).is_none() {
+            let nodes = self.state.audit_chains.keys().rev().copied();
             let former = nodes.filter(|node| self.state.was_removed(*node));
             for node in former.skip(FORMER_MEMBERS_KEPT).collect::<Vec<_>>() {
                 self.batch.delete(Table::AuditChains, node.to_be_bytes());
-                Arc::make_mut(&mut self.state.records.audit_chains).remove(&node);
+                Arc::make_mut(&mut self.state.audit_chains).remove(&node);
             }
         }
         self.remove_recorded_authors();

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::codec;
 use crate::ids::CallId;
-use crate::state::State;
+use crate::records::RecordsPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -50,22 +50,21 @@ pub struct AuthoredChange {
     pub is_announced: bool,
 }
 
-impl State {
+impl RecordsPart {
     /// Returns the changes after a number that too few audit trails have, in order.
     pub fn authored_after(&self, number: u64) -> impl Iterator<Item = &AuthoredChange> {
-        self.records.authored.range(number.saturating_add(1)..).map(|(_, change)| change)
+        self.authored.range(number.saturating_add(1)..).map(|(_, change)| change)
     }
 
     pub(crate) fn last_authored(&self) -> u64 {
-        let recorded =
-            || self.records.audit_chains.values().map(|chain| chain.recorded_changes).max();
-        self.records.authored.last().map(|(number, _)| *number).or_else(recorded).unwrap_or(0)
+        let recorded = || self.audit_chains.values().map(|chain| chain.recorded_changes).max();
+        self.authored.last().map(|(number, _)| *number).or_else(recorded).unwrap_or(0)
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, RecordsPart> {
     /// Adds the authors that only a merged state has.
-    pub(crate) fn keep_authors(&mut self, later: &State) {
+    pub(crate) fn keep_authors(&mut self, later: &RecordsPart) {
         if self.state.version() < RegionVersion::JOURNAL {
             return;
         }
@@ -79,7 +78,7 @@ impl Tx<'_> {
 
     pub(crate) fn put_authored(&mut self, change: AuthoredChange) {
         self.batch.put(Table::Authors, change.number.to_be_bytes(), codec::encode(&change));
-        self.state.records.authored.insert_mut(change.number, change);
+        self.state.authored.insert_mut(change.number, change);
     }
 
     pub(super) fn remove_recorded_authors(&mut self) {
@@ -87,16 +86,15 @@ impl Tx<'_> {
         let members: std::collections::BTreeSet<_> =
             state.roots.values().map(|root| root.node).collect();
         let of_member =
-            |node| state.records.audit_chains.get(node).map_or(0, |chain| chain.recorded_changes);
+            |node| state.audit_chains.get(node).map_or(0, |chain| chain.recorded_changes);
         let mut recorded: Vec<_> = members.iter().map(of_member).collect();
         recorded.sort_unstable();
         let Some(by_one) = recorded.last() else { return };
         let end = recorded[(recorded.len() - 1) / 2].max(by_one.saturating_sub(WAITING_MAX));
-        while let Some(number) =
-            self.state.records.authored.first().map(|it| *it.0).filter(|it| *it <= end)
+        while let Some(number) = self.state.authored.first().map(|it| *it.0).filter(|it| *it <= end)
         {
             self.batch.delete(Table::Authors, number.to_be_bytes());
-            self.state.records.authored.remove_mut(&number);
+            self.state.authored.remove_mut(&number);
         }
     }
 }

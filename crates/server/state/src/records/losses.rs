@@ -14,7 +14,7 @@ use serde::{Deserialize, Serialize};
 use super::META_USAGE;
 use super::audit_chain::AuditCommit;
 use crate::codec;
-use crate::state::State;
+use crate::records::RecordsPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -94,32 +94,23 @@ fn shifted(time: Timestamp, ms: i64) -> Timestamp {
     Timestamp(time.0.saturating_add(ms))
 }
 
-impl State {
+impl RecordsPart {
     /// Returns the periods in which calls may be missing from the totals of usage.
     pub fn losses(&self) -> impl Iterator<Item = Loss> {
-        self.records
-            .usage
-            .progress
-            .losses
-            .past
-            .iter()
-            .copied()
-            .chain(self.losses_of_removed(self.date()))
+        self.usage.progress.losses.past.iter().copied().chain(self.losses_of_removed(self.date()))
     }
 
     /// Returns the time before which no losses were noted. `None` if none are noted yet.
     #[must_use]
     pub fn losses_noted_since(&self) -> Option<Timestamp> {
-        let is_new =
-            self.version() >= RegionVersion::SAFE_RETRIES && self.records.audit_chains.is_empty();
-        self.records.usage.progress.losses.noted_since.or(is_new.then_some(Timestamp(0)))
+        let is_new = self.version() >= RegionVersion::SAFE_RETRIES && self.audit_chains.is_empty();
+        self.usage.progress.losses.noted_since.or(is_new.then_some(Timestamp(0)))
     }
 
     /// Returns the members that have calls which they have not sent, and the wall-clock time of the
     /// oldest.
     pub fn unsent_calls(&self) -> impl Iterator<Item = (NodeId, Timestamp)> {
-        self.records
-            .usage
+        self.usage
             .progress
             .losses
             .unsent
@@ -153,7 +144,7 @@ impl State {
             return Some(loss.wall_until);
         }
         // It left before losses were noted, or its loss was merged. Region time is never behind.
-        let noted = self.records.usage.progress.losses.noted_since?;
+        let noted = self.usage.progress.losses.noted_since?;
         let merged = self.losses().filter(|loss| loss.node.is_none());
         // A node of another history may have served until this one began.
         let began = self.history_start.iter().filter(|_| self.lost.contains_key(&node));
@@ -165,9 +156,8 @@ impl State {
     /// Returns the wall-clock time of a node's last head. It can be too late, but not too early.
     #[must_use]
     pub fn last_head_time(&self, node: NodeId) -> Option<Timestamp> {
-        let unsent =
-            self.records.usage.progress.losses.unsent.get(&node).copied().unwrap_or_default();
-        let head = self.records.audit_chains.get(&node)?.heads.last()?;
+        let unsent = self.usage.progress.losses.unsent.get(&node).copied().unwrap_or_default();
+        let head = self.audit_chains.get(&node)?.heads.last()?;
         Some(shifted(head.committed, -unsent.head_offset_ms))
     }
 
@@ -177,11 +167,10 @@ impl State {
 
     /// A node may have served calls after its last head, so each removal counts as a loss.
     fn losses_of_removed(&self, until: Timestamp) -> impl Iterator<Item = Loss> {
-        let members = self.records.usage.progress.losses.unsent.iter();
+        let members = self.usage.progress.losses.unsent.iter();
         let removed = members.filter(|(node, _)| self.has_left(**node));
         removed.map(move |(node, unsent)| {
-            let last_head =
-                self.records.audit_chains.get(node).and_then(|chain| chain.heads.last());
+            let last_head = self.audit_chains.get(node).and_then(|chain| chain.heads.last());
             let unsent = unsent.since.map(|since| shifted(since, unsent.least_offset_ms));
             let since = unsent.or(last_head.map(|head| head.committed)).unwrap_or(until);
             let (since, wall_until) = (since.min(until), shifted(until, -self.clock_offset_ms));
@@ -190,26 +179,26 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, RecordsPart> {
     /// Notes what a valid commit says about calls. The state does not have its head yet.
     pub(super) fn note_losses(&mut self, commit: &AuditCommit) {
         let (state, node) = (&*self.state, commit.node);
         if state.version() < RegionVersion::SAFE_RETRIES {
             return;
         }
-        let mut losses = state.records.usage.progress.losses.clone();
+        let mut losses = state.usage.progress.losses.clone();
         losses.noted_since = state.losses_noted_since().or(Some(self.date()));
         for loss in state.losses_of_removed(self.date()) {
             losses.unsent.retain(|node, _| Some(*node) != loss.node);
             losses.add(loss);
         }
         // The removal of a member must be noted even if it commits no further head.
-        for member in state.records.audit_chains.keys().filter(|member| !state.has_left(**member)) {
+        for member in state.audit_chains.keys().filter(|member| !state.has_left(**member)) {
             losses.unsent.entry(*member).or_default();
         }
         let (earlier, offset_ms) =
             (losses.unsent.get(&node).copied().unwrap_or_default(), state.clock_offset_ms);
-        let last_head = state.records.audit_chains.get(&node).and_then(|chain| chain.heads.last());
+        let last_head = state.audit_chains.get(&node).and_then(|chain| chain.heads.last());
         if last_head.is_none_or(|head| head.run != commit.run) {
             let unsent = earlier.since.zip(state.last_head_time(node));
             let times =
@@ -227,8 +216,8 @@ impl Tx<'_> {
         let unsent =
             Unsent { since: commit.unsent_since, least_offset_ms, head_offset_ms: offset_ms };
         losses.unsent.insert(node, unsent);
-        if losses != state.records.usage.progress.losses {
-            let progress = &mut self.state.records.usage.progress;
+        if losses != state.usage.progress.losses {
+            let progress = &mut self.state.usage.progress;
             Arc::make_mut(progress).losses = losses;
             self.batch.put(Table::Meta, META_USAGE, codec::encode(progress));
         }

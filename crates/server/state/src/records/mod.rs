@@ -13,46 +13,48 @@ use std::sync::Arc;
 use keyward_model::NodeId;
 use rpds::RedBlackTreeMapSync;
 
-use self::audit_chain::AuditChain;
-use self::authors::AuthoredChange;
+pub use self::audit_chain::{AuditChain, AuditCommit, AuditHead};
+pub use self::authors::{Author, AuthoredChange};
+pub use self::losses::Loss;
 use self::usage::RecentUsage;
+pub use self::usage::UsageBatch;
 use crate::invariants::Found;
 use crate::load::load_table;
-use crate::state::State;
 use crate::store::{Store, Table};
 
 pub(crate) const META_USAGE: &[u8] = b"usage";
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct RecordsPart {
+pub struct RecordsPart {
+    pub(crate) earlier: crate::links::LinksPart,
     authored: RedBlackTreeMapSync<u64, AuthoredChange>,
     /// The audit chains of members and former members.
     audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
     usage: RecentUsage,
 }
 
-impl State {
+impl RecordsPart {
     /// Returns the audit chains of members and former members.
     #[must_use]
     #[inline]
     pub fn audit_chains(&self) -> &Arc<BTreeMap<NodeId, Arc<AuditChain>>> {
-        &self.records.audit_chains
+        &self.audit_chains
     }
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
-    state.records.usage = RecentUsage::load(store)?;
+pub(crate) fn load(state: &mut RecordsPart, store: &dyn Store) -> io::Result<()> {
+    state.usage = RecentUsage::load(store)?;
     load_table(store, Table::Authors, |change: AuthoredChange| {
-        state.records.authored.insert_mut(change.number, change);
+        state.authored.insert_mut(change.number, change);
     })?;
     load_table(store, Table::AuditChains, |(node, chain)| {
-        Arc::make_mut(&mut state.records.audit_chains).insert(node, chain);
+        Arc::make_mut(&mut state.audit_chains).insert(node, chain);
     })
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
-    for (node, chain) in state.records.audit_chains.iter() {
+pub(crate) fn check(state: &RecordsPart, found: &mut Found) {
+    for (node, chain) in state.audit_chains.iter() {
         found.unless(!chain.heads.is_empty(), "node", node, "has an audit chain without a head");
     }
 }

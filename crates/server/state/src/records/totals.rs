@@ -9,6 +9,7 @@ use super::META_USAGE;
 use super::usage::{CALLS, LIFETIME, UsageBatch};
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
+use crate::records::RecordsPart;
 use crate::store::{Change, Table};
 use crate::tx::Tx;
 
@@ -19,10 +20,10 @@ fn history_row(hour: Hour, kind: u8, id: &[u8]) -> Vec<u8> {
     [&hour.0.to_be_bytes()[..], &[kind], id].concat()
 }
 
-impl Tx<'_> {
+impl Tx<'_, RecordsPart> {
     /// Adds a batch to the totals, unless it was added before.
     pub(crate) fn record_usage(&mut self, batch: &UsageBatch) -> Outcome {
-        let (now, usage) = (Hour::of(self.date()), &mut self.state.records.usage);
+        let (now, usage) = (Hour::of(self.date()), &mut self.state.usage);
         let senders = &mut Arc::make_mut(&mut usage.progress).senders;
         if senders.iter().any(|(sender, last)| *sender == batch.sender && *last >= batch.number) {
             return DONE;
@@ -45,13 +46,13 @@ impl Tx<'_> {
             );
         }
         self.archive_usage(now);
-        self.batch.put(Table::Meta, META_USAGE, codec::encode(&self.state.records.usage.progress));
+        self.batch.put(Table::Meta, META_USAGE, codec::encode(&self.state.usage.progress));
         DONE
     }
 
     /// Moves the totals from before the previous hour to the history, and removes expired history.
     fn archive_usage(&mut self, now: Hour) {
-        let usage = &mut self.state.records.usage;
+        let usage = &mut self.state.usage;
         let before = usage.totals.clone();
         for (&(hour, account), totals) in
             before.iter().take_while(|((hour, _), _)| hour.next() < now)
@@ -126,7 +127,7 @@ mod tests {
         };
         let calls = (0..keys).map(|key| (Hour::of(then), series(key), Counts::one(None))).collect();
         let (mut state, mut batch) = (State::load(store).unwrap(), Batch::default());
-        let mut tx = Tx { state: &mut state, batch: &mut batch, now };
+        let mut tx = Tx::<RecordsPart>::new(&mut state, &mut batch, now);
         tx.record_usage(&UsageBatch { sender: [sender; 8], number, calls }).unwrap();
         store.write(batch, true).unwrap();
         assert!(State::load(store).unwrap() == state);
@@ -181,7 +182,7 @@ mod tests {
         });
         let (store, mut state, mut batch) =
             (MemStore::default(), State::default(), Batch::default());
-        let mut tx = Tx { state: &mut state, batch: &mut batch, now: Timestamp(0) };
+        let mut tx = Tx::<RecordsPart>::new(&mut state, &mut batch, Timestamp(0));
         tx.record_usage(&UsageBatch { sender: [9; 8], number: 1, calls: calls.collect() }).unwrap();
         store.write(batch, true).unwrap();
         let all = Operation::ALL.len() as u64;

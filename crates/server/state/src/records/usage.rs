@@ -20,7 +20,7 @@ use serde::{Deserialize, Serialize};
 use super::META_USAGE;
 use super::losses::Losses;
 use crate::codec;
-use crate::state::State;
+use crate::records::RecordsPart;
 use crate::store::{Store, StoreSnapshot, Table};
 
 /// Follows the hour in the key of a history row with totals of calls.
@@ -126,7 +126,7 @@ pub(crate) fn scan(
     })
 }
 
-impl State {
+impl RecordsPart {
     /// Visits the totals of calls in `hours`, in no particular order. Blocks and fails like
     /// [`Self::usage_report`].
     pub fn visit_calls(

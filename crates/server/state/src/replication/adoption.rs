@@ -14,12 +14,12 @@ use crate::identities::rows::{AccessKey, ForeignPrincipal, Principal};
 use crate::ids::{HistoryId, HomeId};
 use crate::links::conflicts::{ConflictKind, Conflicts};
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
+use crate::replication::ReplicationPart;
 use crate::tx::Tx;
 
 type Found = Vec<(String, ConflictKind)>;
 
-impl State {
+impl ReplicationPart {
     /// Returns the policies that an entity has or refers to. `None` stands for an unknown one.
     fn documents_of<'a>(&'a self, entity: &'a Entity) -> Vec<Option<&'a Document>> {
         let own = |one: &'a Entity| {
@@ -61,7 +61,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ReplicationPart> {
     /// Merges the entities in a page of their home Region. It may have changed one again after it
     /// lost a change, and the new row must not replace the lost one unnoticed.
     pub(super) fn merge_home_entities(
@@ -78,10 +78,10 @@ impl Tx<'_> {
             if replaced.is_some_and(|known| entity.has_lost(known, has_returned)) {
                 self.adopt_entity(&entity.home, &entity.arn, Some(entity), &mut found);
             } else {
-                self.merge_entity(entity);
+                self.identities().merge_entity(entity);
             }
         }
-        self.report_conflicts(from, found);
+        self.links().report_conflicts(from, found);
     }
 
     pub(crate) fn adopt_home_rows(
@@ -90,7 +90,7 @@ impl Tx<'_> {
         rows: &[HomeRow],
         compared: Option<HistoryId>,
     ) -> Outcome {
-        let home = self.linked_region(from)?.region_id;
+        let home = self.state.linked_region(from)?.region_id;
         for row in rows {
             if let HomeRow::Entity(_, Some(entity)) = row {
                 self.state.check_entity(from, entity)?;
@@ -106,43 +106,38 @@ impl Tx<'_> {
                     self.adopt_principal(&home, arn, at_home.as_deref(), &mut found);
                 }
                 HomeRow::AccessKey(id, at_home) => {
-                    let known = self
-                        .state
-                        .identities
-                        .access_keys()
-                        .get(id)
-                        .map(|key| AccessKey::clone(key));
+                    let known = self.state.access_keys().get(id).map(|key| AccessKey::clone(key));
                     let Some(mut key) = known else { continue };
                     let Some(of) = key.replication.as_mut().filter(|of| of.home_id == home) else {
                         continue;
                     };
                     match at_home {
                         Some(at_home) => _ = undo_lost_lifts(&mut of.disable_counts, at_home),
-                        None => self.count_disabling(&mut of.disable_counts),
+                        None => self.identities().count_disabling(&mut of.disable_counts),
                     }
                     // A restore ends all sessions, and says so.
                     found.extend(key.session.is_none().then(|| (id.clone(), kind_of(at_home))));
-                    self.publish_access_key(key);
+                    self.identities().publish_access_key(key);
                 }
                 HomeRow::Authority(fingerprint, at_home) => {
                     let Some(known) = self.state.authority(fingerprint, &home) else { continue };
                     let mut row = OutsideAuthority::clone(known);
                     match at_home {
                         Some(at_home) => _ = undo_lost_lifts(&mut row.removal_counts, at_home),
-                        None => self.count_disabling(&mut row.removal_counts),
+                        None => self.identities().count_disabling(&mut row.removal_counts),
                     }
                     let name = fingerprint.iter().map(|byte| format!("{byte:02x}")).collect();
                     found.push((name, kind_of(at_home)));
-                    self.publish_authority(row);
+                    self.certificates().publish_authority(row);
                 }
             }
         }
-        self.report_conflicts(from, found);
+        self.links().report_conflicts(from, found);
         if let Some(history) = compared {
             let mut conflicts = Conflicts::clone(self.state.conflicts());
             conflicts.compared.retain(|id, _| self.state.homes().any(|linked| linked == *id));
             conflicts.compared.insert(home, history);
-            self.put_conflicts(conflicts);
+            self.links().put_conflicts(conflicts);
         }
         DONE
     }
@@ -157,9 +152,9 @@ impl Tx<'_> {
         let Some(lost) = self.state.entity_row(home, arn).cloned() else { return };
         let before = self.state.clone();
         match at_home {
-            Some(entity) => self.put_entity(entity.clone()),
+            Some(entity) => self.identities().put_entity(entity.clone()),
             None => {
-                self.remove_lost_entity(&lost);
+                self.identities().remove_lost_entity(&lost);
                 let principal = lost.principal_arn();
                 if let Some(row) = principal.and_then(|arn| before.foreign_principal(&arn, home)) {
                     self.state.derive_entity(*home, &row.principal);
@@ -177,8 +172,8 @@ impl Tx<'_> {
                 // It counts even for a disabled principal, whose home Region may have enabled it.
                 let Some(row) = self.state.foreign_principal(&arn, home) else { continue };
                 let mut row = ForeignPrincipal::clone(row);
-                self.count_disabling(&mut row.principal.disable_counts);
-                self.publish_foreign_principal(row);
+                self.identities().count_disabling(&mut row.principal.disable_counts);
+                self.identities().publish_foreign_principal(row);
                 found.push((arn.to_string(), ConflictKind::Disabled));
             }
         }
@@ -191,8 +186,8 @@ impl Tx<'_> {
         at_home: Option<&Principal>,
         found: &mut Found,
     ) {
-        let Some(known) = self.state.foreign_principal(arn, home) else { return };
-        let mut row = ForeignPrincipal::clone(known);
+        let Some(known) = self.state.foreign_principal(arn, home).cloned() else { return };
+        let mut row = ForeignPrincipal::clone(&known);
         let principal = &mut row.principal;
         match at_home {
             Some(at_home) => _ = principal.undo_lost_grants(at_home),
@@ -200,11 +195,11 @@ impl Tx<'_> {
             None => principal.certificates.values_mut().for_each(|record| record.revoked = true),
         }
         if at_home.is_none() && !principal.is_disabled() {
-            self.count_disabling(&mut principal.disable_counts);
+            self.identities().count_disabling(&mut principal.disable_counts);
         }
-        if row != **known {
+        if row != *known {
             found.push((arn.to_string(), kind_of(&at_home)));
-            self.publish_foreign_principal(row);
+            self.identities().publish_foreign_principal(row);
         }
     }
 }

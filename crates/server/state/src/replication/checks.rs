@@ -22,7 +22,7 @@ use crate::identities::signing_keys::SIGNERS_MAX;
 use crate::keys::multi_region::{InitialProperties, KeyView, MATERIALS_MAX, SharedProperties};
 use crate::keys::rows::Rotation;
 use crate::links::bounds::bounded_time;
-use crate::state::State;
+use crate::replication::ReplicationPart;
 
 /// Maximum number of multi-Region keys in this Region, including deleted ones. Other Regions cannot
 /// add more. At the maximum, the keys take 1.3 GB of each node's memory.
@@ -105,7 +105,7 @@ fn defect_of(shared: &SharedProperties, counter_max: u64) -> Option<&'static str
     .find_map(|(is_valid, defect)| (!is_valid).then_some(defect))
 }
 
-impl State {
+impl ReplicationPart {
     /// Checks a key that the Region `from` replicates.
     ///
     /// # Errors
@@ -124,7 +124,7 @@ impl State {
                 view.account
             ));
         }
-        if known.is_none() && self.keys.multi_region().size() >= MULTI_REGION_KEYS_MAX {
+        if known.is_none() && self.multi_region_rows().size() >= MULTI_REGION_KEYS_MAX {
             return reject(&format!(
                 "although this Region has {MULTI_REGION_KEYS_MAX} multi-Region keys, the most \
                  allowed"
@@ -216,8 +216,7 @@ impl State {
             )));
         }
         self.check_home(from, &update.home, &update.home_id)?;
-        let of_home =
-            self.certificates.authorities().values().filter(|row| row.home_id == update.home_id);
+        let of_home = self.authority_rows().values().filter(|row| row.home_id == update.home_id);
         if from == &update.home
             && self.authority(&update.fingerprint, &update.home_id).is_none()
             && of_home.count() >= AUTHORITIES_PER_REGION_MAX
@@ -257,17 +256,15 @@ impl State {
                 && session.has_valid_arn()
                 && codec::encode(session).len() <= SESSION_BYTES_MAX;
             let has_room = from != home
-                || self.identities.access_keys().contains_key(&view.id)
-                || self.identities.sessions().count(*home_id, "") < 2 * SESSIONS_MAX;
+                || self.access_keys().contains_key(&view.id)
+                || self.sessions().count(*home_id, "") < 2 * SESSIONS_MAX;
             if !is_valid || !has_room {
                 return Err(KmsError::validation(format!(
                     "{from} replicates an invalid session, or too many"
                 )));
             }
         }
-        if from == home
-            && !self.identities.access_keys().contains_key(&view.id)
-            && !self.has_room_for(home_id)
+        if from == home && !self.access_keys().contains_key(&view.id) && !self.has_room_for(home_id)
         {
             return Err(KmsError::validation(format!(
                 "{from} replicates access key {}, but has {PRINCIPAL_ENTRIES_MAX} principals, \

@@ -8,7 +8,7 @@ use keyward_model::KeyId;
 use crate::identities::document::closed_key_policy;
 use crate::keys::multi_region::{InitialProperties, KeyView};
 use crate::keys::rows::Key;
-use crate::state::State;
+use crate::replication::ReplicationPart;
 
 impl Key {
     /// Returns whether the key has returned without its policy, and nobody has given it one since.
@@ -18,7 +18,7 @@ impl Key {
     }
 }
 
-impl State {
+impl ReplicationPart {
     /// Gives a view the closed policy as the initial one, if merging it would create the key here
     /// with the default policy only because nobody knows the real one. The leader does this before
     /// it proposes the view, so it works at every Region version.
@@ -37,7 +37,7 @@ impl State {
 
     /// Returns the closed keys. This reads all multi-Region keys.
     pub fn closed_keys(&self) -> impl Iterator<Item = KeyId> {
-        let keys = self.keys.multi_region().keys().filter_map(|id| self.key(id));
+        let keys = self.multi_region_rows().keys().filter_map(|id| self.key(id));
         keys.filter(|key| key.is_closed()).map(|key| key.id)
     }
 }

@@ -12,9 +12,10 @@ use crate::keys::multi_region::{
 };
 use crate::keys::rows::{Key, Material, Rotation};
 use crate::links::conflicts::ConflictKind;
+use crate::replication::ReplicationPart;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, ReplicationPart> {
     /// Returns the material that encrypts and the pending one, so that no material which either
     /// Region has rotated away encrypts again. `chosen` are those of the higher version. `key` has
     /// the materials of both `before` and `shared`.
@@ -124,7 +125,8 @@ impl Tx<'_> {
             self.has_diverged(from, &update.view, has_returned) && self.may_update_key(from, update)
         });
         let found = diverged.map(|it| (it.view.key.to_string(), ConflictKind::Overwritten));
-        self.report_conflicts(from, found.collect());
+        let found = found.collect();
+        self.links().report_conflicts(from, found);
     }
 
     fn has_diverged(&self, from: &Region, view: &KeyView, has_returned: bool) -> bool {
@@ -138,10 +140,11 @@ impl Tx<'_> {
             return false;
         }
         let primary = &own.version.epoch.region;
-        let is_of_other_history = match self.own_region().is_ok_and(|region| region == *primary) {
-            true => shared.version >= own.version,
-            false => has_returned && from == primary && shared.version > own.version,
-        };
+        let is_of_other_history =
+            match self.state.own_region().is_ok_and(|region| region == *primary) {
+                true => shared.version >= own.version,
+                false => has_returned && from == primary && shared.version > own.version,
+            };
         let setting = |it: Rotation| it.enabled.then_some(it.period_days);
         let current = key.current_material().id;
         let have_both_rotated = key.material(&shared.current).is_none()

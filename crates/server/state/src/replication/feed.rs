@@ -11,7 +11,7 @@ use crate::identities::rows::{AccessKey, ForeignPrincipal, Principal};
 use crate::keys::multi_region::{KeyView, MultiRegionKey, SharedProperties};
 use crate::keys::replica_deletion::ReplicaDeletion;
 use crate::links::feed::FeedRef;
-use crate::state::State;
+use crate::replication::ReplicationPart;
 
 /// An entry of the feed: a row that this Region replicates to other Regions.
 #[derive(Clone, Copy, Debug)]
@@ -45,37 +45,33 @@ impl FeedEntry<'_> {
     }
 }
 
-impl State {
+impl ReplicationPart {
     /// Returns the rows that changed after `index`, in the order of their last changes. A row that
     /// changes again moves to the end. So the feed is never longer than the number of rows, and
     /// never has to be truncated.
     pub fn feed_after(&self, index: u64) -> impl Iterator<Item = FeedEntry<'_>> {
-        self.links.feed().range((Bound::Excluded(index), Bound::Unbounded)).filter_map(
-            |(_, item)| match item {
+        self.feed().range((Bound::Excluded(index), Bound::Unbounded)).filter_map(|(_, item)| {
+            match item {
                 FeedRef::Key(key) => {
-                    self.keys.multi_region().get(key).map(|row| FeedEntry::Key(row))
+                    self.multi_region_rows().get(key).map(|row| FeedEntry::Key(row))
                 }
-                FeedRef::Principal(arn) => self
-                    .identities
-                    .principals()
-                    .get(arn.as_str())
-                    .map(|row| FeedEntry::Principal(row)),
-                FeedRef::Foreign(arn, home) => self
-                    .identities
-                    .foreign()
-                    .get(&(arn.clone(), *home))
-                    .map(|row| FeedEntry::Foreign(row)),
+                FeedRef::Principal(arn) => {
+                    self.principal_rows().get(arn.as_str()).map(|row| FeedEntry::Principal(row))
+                }
+                FeedRef::Foreign(arn, home) => {
+                    self.foreign().get(&(arn.clone(), *home)).map(|row| FeedEntry::Foreign(row))
+                }
                 FeedRef::Entity(arn) => {
                     self.entity_row(&self.region_id(), arn).map(|row| FeedEntry::Entity(row))
                 }
                 FeedRef::AccessKey(id) => {
-                    self.identities.access_keys().get(id).map(|row| FeedEntry::AccessKey(row))
+                    self.access_keys().get(id).map(|row| FeedEntry::AccessKey(row))
                 }
                 FeedRef::Authority(fingerprint, home) => {
                     self.authority(fingerprint, home).map(|row| FeedEntry::Authority(row))
                 }
-            },
-        )
+            }
+        })
     }
 
     /// Returns the principal of a feed entry as other Regions receive it. `None` if the entry is no
@@ -119,7 +115,7 @@ impl State {
     /// Returns this Region's view of a multi-Region key, as other Regions receive it.
     #[must_use]
     pub fn view_of(&self, id: &KeyId) -> Option<KeyView> {
-        let row = self.keys.multi_region().get(id)?;
+        let row = self.multi_region_rows().get(id)?;
         let shared = row.replication.as_ref().zip(self.key(id)).map(|(replication, key)| {
             Box::new(SharedProperties {
                 generation: replication.generation,
@@ -158,7 +154,7 @@ impl State {
             return Vec::new();
         }
         let own_region = &facts.region;
-        let row = self.keys.multi_region().get(&view.key);
+        let row = self.multi_region_rows().get(&view.key);
         let recorded = row.map_or(0, |row| row.deleted_generation(own_region));
         let proved = self.verified_own_deletion(view).map_or(0, |deletion| deletion.generation);
         let deleted = recorded.max(proved);
@@ -179,7 +175,7 @@ impl State {
     ///
     /// These are the materials that this Region does not have. If this Region does not know that
     /// `from` has the key, `from` must also send a material that is already here. That proves that
-    /// `from` has the key ([`State::may_update_key`]). Returns nothing if `from` may not update the
+    /// `from` has the key ([`crate::ReplicationPart::may_update_key`]). Returns nothing if `from` may not update the
     /// key.
     #[must_use]
     pub fn materials_to_request(&self, from: &Region, view: &KeyView) -> Vec<KeyMaterialId> {
@@ -221,7 +217,7 @@ impl State {
         view: &KeyView,
         received: &[KeyMaterialId],
     ) -> bool {
-        let Some(row) = self.keys.multi_region().get(&view.key) else { return true };
+        let Some(row) = self.multi_region_rows().get(&view.key) else { return true };
         let Some(replication) = &row.replication else { return true };
         let proved = self.verified_own_deletion(view);
         if proved.is_some_and(|deletion| deletion.generation >= replication.generation) {

@@ -15,7 +15,7 @@ use crate::identities::entity::Entity;
 use crate::identities::rows::{DisableCount, ForeignPrincipal, Principal};
 use crate::ids::{Fingerprint, HistoryId, HomeId};
 use crate::links::rows::PeerRegion;
-use crate::state::State;
+use crate::replication::ReplicationPart;
 
 type DisableCounts = BTreeMap<HistoryId, DisableCount>;
 
@@ -88,13 +88,12 @@ fn slot(entity: &Entity) -> (u8, String) {
 impl Comparison {
     /// Begins a pass over the feed of the Region `home`.
     #[must_use]
-    pub fn new(state: &State, home: HomeId) -> Self {
-        let entities =
-            || state.identities.entities().get(&home).into_iter().flat_map(|all| all.rows.values());
-        let access_keys = state.identities.access_keys().values().filter(|key| {
+    pub fn new(state: &ReplicationPart, home: HomeId) -> Self {
+        let entities = || state.entities().get(&home).into_iter().flat_map(|all| all.rows.values());
+        let access_keys = state.access_keys().values().filter(|key| {
             key.active && key.replication.as_ref().is_some_and(|of| of.home_id == home)
         });
-        let principals = state.identities.foreign().keys().filter(|(_, of)| *of == home);
+        let principals = state.foreign().keys().filter(|(_, of)| *of == home);
         let authorities = state.authorities().filter(|one| one.home_id == home && one.is_trusted());
         Self {
             home,
@@ -116,7 +115,7 @@ impl Comparison {
     /// after everything that `state` has merged from that Region.
     pub fn compare(
         &mut self,
-        state: &State,
+        state: &ReplicationPart,
         entities: &[Entity],
         principals: &[ForeignPrincipal],
         access_keys: &[AccessKeyView],
@@ -145,11 +144,7 @@ impl Comparison {
         for view in access_keys.iter().filter(|view| view.replication.home_id == home) {
             self.access_keys.remove(&view.id);
             let at_home = &view.replication.disable_counts;
-            let known = state
-                .identities
-                .access_keys()
-                .get(&view.id)
-                .and_then(|key| key.replication.as_ref());
+            let known = state.access_keys().get(&view.id).and_then(|key| key.replication.as_ref());
             if known.is_some_and(|it| undo_lost_lifts(&mut it.disable_counts.clone(), at_home)) {
                 rows.push(HomeRow::AccessKey(view.id.clone(), Some(at_home.clone())));
             }
@@ -179,7 +174,7 @@ impl Comparison {
     }
 }
 
-impl State {
+impl ReplicationPart {
     /// Returns whether a linked Region has begun a history with which its rows here were not
     /// compared yet.
     #[must_use]

@@ -10,12 +10,13 @@ use crate::links::bounds::check_authority_size;
 use crate::links::rows::{Cursor, PeerRegion};
 use crate::links::trust::LinkTrust;
 use crate::outcome::{DONE, Outcome};
+use crate::replication::ReplicationPart;
 use crate::tx::Tx;
 
 /// The most Regions that one Region is linked with.
 const LINKS_MAX: usize = 32;
 
-impl Tx<'_> {
+impl Tx<'_, ReplicationPart> {
     pub(crate) fn add_region(&mut self, peer: &PeerRegion) -> Outcome {
         let facts = self.state.region.clone();
         if facts.as_ref().is_some_and(|facts| facts.region == peer.region) {
@@ -61,7 +62,7 @@ impl Tx<'_> {
     }
 
     pub(crate) fn trust_region(&mut self, region: &Region, trust: Option<&LinkTrust>) -> Outcome {
-        let known = PeerRegion::clone(self.linked_region(region)?);
+        let known = PeerRegion::clone(self.state.linked_region(region)?);
         let trust = trust.map(|trust| self.narrowed(Some(&known), trust));
         self.put_link(PeerRegion { trust, ..known });
         DONE
@@ -71,9 +72,9 @@ impl Tx<'_> {
     fn put_link(&mut self, peer: PeerRegion) {
         let known = self.state.peer_region(&peer.region);
         if peer.trust.is_some() && known.is_none_or(|known| known.trust.is_none()) {
-            self.add_signer(&peer.region);
+            self.identities().add_signer(&peer.region);
         }
-        self.put_peer_region(peer);
+        self.links().put_peer_region(peer);
     }
 
     /// Returns `trust` as the link `known` stores it.
@@ -103,7 +104,7 @@ impl Tx<'_> {
                 ),
             ));
         }
-        let own_region = self.own_region()?;
+        let own_region = self.state.own_region()?;
         let waiting: Vec<Arc<MultiRegionKey>> = self
             .state
             .multi_region_keys()
@@ -136,10 +137,10 @@ impl Tx<'_> {
             if self.state.key(&id).is_some_and(|key| key.key_type.origin.stays_in_region()) {
                 row.revoke_replica(region);
             }
-            self.publish_multi_region(row);
-            self.update_key_state(id)?;
+            self.keys().publish_multi_region(row);
+            self.keys().update_key_state(id)?;
         }
-        self.remove_peer_region(region);
+        self.links().remove_peer_region(region);
         DONE
     }
 }

@@ -24,6 +24,7 @@ use crate::keys::rows::{Key, Material, Tombstone};
 use crate::links::bounds::bounded_time;
 use crate::links::rows::{Cursor, PeerRegion};
 use crate::outcome::{DONE, Outcome};
+use crate::replication::ReplicationPart;
 use crate::tx::Tx;
 
 /// Returns a material of another Region as this Region stores it.
@@ -57,7 +58,7 @@ fn primary_has_missed_replica(
         && (is_being_created || shared.version < own.version)
 }
 
-impl Tx<'_> {
+impl Tx<'_, ReplicationPart> {
     /// Merges a part of another Region's feed. Merging a part twice or late is harmless.
     #[expect(clippy::too_many_arguments, reason = "one for each kind of row")]
     pub(crate) fn merge_feed(
@@ -70,7 +71,8 @@ impl Tx<'_> {
         access_keys: &[AccessKeyUpdate],
         entities: &[Entity],
     ) -> Outcome {
-        let peer = PeerRegion { is_lost: false, ..PeerRegion::clone(self.linked_region(from)?) };
+        let peer =
+            PeerRegion { is_lost: false, ..PeerRegion::clone(self.state.linked_region(from)?) };
         let ids: BTreeSet<KeyId> = keys.iter().map(|update| update.view.key).collect();
         if ids.len() < keys.len() {
             // The checks below judge each update without the others.
@@ -97,30 +99,30 @@ impl Tx<'_> {
             self.merge_key(from, update)?;
         }
         self.merge_home_entities(from, entities, has_returned);
-        self.remove_expired_sessions();
+        self.identities().remove_expired_sessions();
         for principal in principals {
-            self.merge_principal(&peer.region_id, principal);
+            self.identities().merge_principal(&peer.region_id, principal);
         }
         for authority in authorities {
-            self.merge_authority(&peer.region_id, authority);
+            self.certificates().merge_authority(&peer.region_id, authority);
         }
         for update in access_keys {
-            self.merge_access_key(&peer.region_id, update);
+            self.identities().merge_access_key(&peer.region_id, update);
         }
         let is_behind = peer.cursor.history == cursor.history && peer.cursor.index > cursor.index;
         if version > peer.version && peer.cursor.index > 0 {
             // The earlier parts lacked the fields of this version, so the feed is read again.
             let cursor = Cursor { index: 0, ..peer.cursor };
-            self.put_peer_region(PeerRegion { cursor, version, ..peer });
+            self.links().put_peer_region(PeerRegion { cursor, version, ..peer });
         } else if !is_behind {
-            self.put_peer_region(PeerRegion { cursor: *cursor, version, ..peer });
+            self.links().put_peer_region(PeerRegion { cursor: *cursor, version, ..peer });
         }
         DONE
     }
 
     /// Returns the generation of the replica that this Region must create, if any.
     fn replica_to_create(&self, row: &MultiRegionKey, view: &KeyView) -> Option<u64> {
-        let own_region = self.own_region().ok()?;
+        let own_region = self.state.own_region().ok()?;
         if row.replication.is_some() {
             return None;
         }
@@ -157,7 +159,7 @@ impl Tx<'_> {
 
     fn merge_key(&mut self, from: &Region, update: &KeyUpdate) -> Result<(), KmsError> {
         let view = &update.view;
-        let own_region = self.own_region()?;
+        let own_region = self.state.own_region()?;
         let known = self.state.multi_region(&view.key).map(|row| MultiRegionKey::clone(row));
         if !self.may_update_key(from, update) {
             return Ok(());
@@ -239,30 +241,35 @@ impl Tx<'_> {
             || current(self) != current_before
             || primary_has_missed_replica(&row, &own_region, from, view)
         {
-            self.publish_multi_region(row);
+            self.keys().publish_multi_region(row);
         }
         if view.shared.is_none() {
             self.remove_failed_replica(from, view)?;
         }
-        if self.state.key(&view.key).is_some() { self.update_key_state(view.key) } else { Ok(()) }
+        if self.state.key(&view.key).is_some() {
+            self.keys().update_key_state(view.key)
+        } else {
+            Ok(())
+        }
     }
 
     /// Deletes a key that this Region had deleted before it was restored from older disks.
     fn delete_restored_key(&mut self, id: &KeyId) {
         let Some(key) = self.state.key(id).cloned() else { return };
-        self.remove_key(&key);
-        self.put_tombstone(Tombstone {
+        self.keys().remove_key(&key);
+        let tombstone = Tombstone {
             key: *id,
             account: key.account,
             due: key.deletion_date.unwrap_or(self.now),
             deleted: self.now,
             number: self.state.deletion_count() + 1,
             materials: key.materials.iter().map(|material| material.id).collect(),
-        });
+        };
+        self.keys().put_tombstone(tombstone);
     }
 
     fn store_tokens(&mut self, tokens: &[(KeyMaterialId, SealedToken)]) -> Result<(), KmsError> {
-        tokens.iter().try_for_each(|(id, token)| self.store_token(id, token))
+        tokens.iter().try_for_each(|(id, token)| self.keys().store_token(id, token))
     }
 
     fn create_replica(
@@ -272,7 +279,7 @@ impl Tx<'_> {
         shared: &SharedProperties,
         update: &KeyUpdate,
     ) -> Result<(), KmsError> {
-        let own_region = self.own_region()?;
+        let own_region = self.state.own_region()?;
         let (account, id): (AccountId, KeyId) = (row.account, row.key);
         if self.state.account_key_count(account) >= KEYS_PER_ACCOUNT_MAX {
             let reason = format!(
@@ -323,14 +330,14 @@ impl Tx<'_> {
         if key.key_type.origin.is_imported() {
             key.imports
                 .extend(key.materials.iter().map(|material| (material.id, Import::default())));
-            self.update_import_state(&mut key);
+            self.state.update_import_state(&mut key);
         }
         // If this Region lost an earlier replica and creates it again, the primary Region may
         // already have offered the primary key to that replica.
         self.respond_to_offer(row, &mut replication, &mut key, shared.current);
         row.replication = Some(replication);
-        self.put_multi_region(row.clone());
-        self.put_key(key);
+        self.keys().put_multi_region(row.clone());
+        self.keys().put_key(key);
         Ok(())
     }
 
@@ -342,7 +349,7 @@ impl Tx<'_> {
         update: &KeyUpdate,
         shared: &SharedProperties,
     ) -> Result<(), KmsError> {
-        let own_region = self.own_region()?;
+        let own_region = self.state.own_region()?;
         let Some(before) = self.state.key(&row.key).cloned() else { return Ok(()) };
         self.store_tokens(&update.tokens)?;
         let epoch = replication.version.epoch.clone();
@@ -358,7 +365,7 @@ impl Tx<'_> {
             && is_newer
             && shared.materials.iter().all(|material| material.id != staged.id)
         {
-            self.drop_staged_material(&mut key, staged.id);
+            self.keys().drop_staged_material(&mut key, staged.id);
         }
         let mut current = before.current_material().id;
         let mut pending = before.pending_material().map(|material| material.id);
@@ -411,13 +418,13 @@ impl Tx<'_> {
         let (current, pending) =
             self.keep_latest_material(&mut key, &before, shared, (current, pending));
         (key.materials, key.current) = order_materials(key.materials, current, pending);
-        self.update_import_state(&mut key);
+        self.state.update_import_state(&mut key);
         let new_version = (replication.version.epoch != epoch).then(|| replication.version.clone());
         row.replication = Some(replication);
         // Store the row before the key: `put_key` reads from the row which Region is primary.
-        self.put_multi_region(row.clone());
+        self.keys().put_multi_region(row.clone());
         if key != *before {
-            self.put_key(key);
+            self.keys().put_key(key);
             if let Some(stored) = self.state.multi_region(&row.key) {
                 *row = MultiRegionKey::clone(stored);
             }
@@ -478,7 +485,7 @@ impl Tx<'_> {
             replication.offer = None;
         }
         // If this Region did not know that the other Region has the key, the other Region has
-        // proved it ([`State::may_update_key`]).
+        // proved it ([`crate::ReplicationPart::may_update_key`]).
         replication
             .related
             .entry(from.clone())
@@ -542,8 +549,8 @@ impl Tx<'_> {
     fn remove_failed_replica(&mut self, from: &Region, view: &KeyView) -> Result<(), KmsError> {
         let Some((generation, _)) = &view.failed_replica else { return Ok(()) };
         let Some(key) = self.state.key(&view.key).cloned() else { return Ok(()) };
-        let (mut row, mut replication) = self.replication(&key)?;
-        if replication.version.epoch.region != self.own_region()? {
+        let (mut row, mut replication) = self.state.replication_of(&key)?;
+        if replication.version.epoch.region != self.state.own_region()? {
             return Ok(());
         }
         let related = replication.related.get(from);
@@ -554,8 +561,8 @@ impl Tx<'_> {
             }
             replication.version.sequence += 1;
             row.replication = Some(replication);
-            self.publish_multi_region(row);
-            self.update_key_state(view.key)?;
+            self.keys().publish_multi_region(row);
+            self.keys().update_key_state(view.key)?;
         }
         Ok(())
     }

@@ -18,26 +18,28 @@ use std::sync::Arc;
 use keyward_model::KeyId;
 use rpds::RedBlackTreeMapSync;
 
-use self::reconciliation::Reconciliation;
+pub use self::feed::FeedEntry;
+pub use self::home_rows::{Comparison, HomeRow};
+pub use self::reconciliation::Reconciliation;
 use crate::invariants::Found;
 use crate::keys::multi_region::Epoch;
 use crate::load::load_table;
-use crate::state::State;
 use crate::store::{Store, Table};
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct ReplicationPart {
+pub struct ReplicationPart {
+    pub(crate) earlier: crate::secrets::SecretsPart,
     /// Changes that were lost in promotions, by key and by the epoch in which they were made.
     reconciliations: RedBlackTreeMapSync<KeyId, BTreeMap<Epoch, Arc<Reconciliation>>>,
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+pub(crate) fn load(state: &mut ReplicationPart, store: &dyn Store) -> io::Result<()> {
     load_table(store, Table::Reconciliations, |row| state.index_reconciliation(Arc::new(row)))
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
-    for key in state.replication.reconciliations.keys() {
+pub(crate) fn check(state: &ReplicationPart, found: &mut Found) {
+    for key in state.reconciliations.keys() {
         found.unless(
             state.multi_region(key).is_some(),
             "key",

@@ -12,7 +12,7 @@ use crate::keys::apply::multi_region::order_materials;
 use crate::keys::multi_region::{Epoch, ReplicationState, SharedProperties, Version};
 use crate::keys::rows::{Key, Rotation};
 use crate::outcome::{DONE, Outcome};
-use crate::state::State;
+use crate::replication::ReplicationPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -42,11 +42,11 @@ fn reconciliation_row(entry: &Reconciliation) -> Vec<u8> {
     codec::row_key(&(entry.key, &entry.lost.version.epoch))
 }
 
-impl State {
+impl ReplicationPart {
     /// Returns the changes of a key that were lost in promotions and wait for a decision: one entry
     /// per superseded epoch, oldest first.
     pub fn reconciliations_of(&self, key: &KeyId) -> impl Iterator<Item = &Arc<Reconciliation>> {
-        self.replication.reconciliations.get(key).into_iter().flat_map(BTreeMap::values)
+        self.reconciliations.get(key).into_iter().flat_map(BTreeMap::values)
     }
 
     /// Returns the oldest entry of [`Self::reconciliations_of`].
@@ -57,25 +57,24 @@ impl State {
 
     /// Returns the lost changes of all keys.
     pub fn reconciliations(&self) -> impl Iterator<Item = &Arc<Reconciliation>> {
-        self.replication.reconciliations.values().flat_map(BTreeMap::values)
+        self.reconciliations.values().flat_map(BTreeMap::values)
     }
 
     /// Returns the number of keys that have lost changes.
     #[must_use]
     pub fn keys_to_reconcile(&self) -> usize {
-        self.replication.reconciliations.size()
+        self.reconciliations.size()
     }
 
     pub(super) fn index_reconciliation(&mut self, entry: Arc<Reconciliation>) {
-        let mut of_key =
-            self.replication.reconciliations.get(&entry.key).cloned().unwrap_or_default();
+        let mut of_key = self.reconciliations.get(&entry.key).cloned().unwrap_or_default();
         let key = entry.key;
         of_key.insert(entry.lost.version.epoch.clone(), entry);
-        self.replication.reconciliations.insert_mut(key, of_key);
+        self.reconciliations.insert_mut(key, of_key);
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, ReplicationPart> {
     /// Records the changes of this Region that a higher epoch does not include, so that an operator
     /// can decide about them. `own` is the state of this Region, and `shared` that of the higher
     /// epoch.
@@ -138,14 +137,14 @@ impl Tx<'_> {
         rotation: Rotation,
         current: KeyMaterialId,
     ) -> Outcome {
-        let key = self.key_for(Operation::RotateKeyOnDemand, id)?;
-        self.check_primary(&key)?;
+        let key = self.state.key_for(Operation::RotateKeyOnDemand, id)?;
+        self.state.check_primary(&key)?;
         // Replicas may not have imported the lost material, and could not encrypt with it.
         if key.key_type.origin.stays_in_region() && key.current_material().id != current {
             return Err(KmsError::unsupported(format!(
                 "a lost rotation to imported material cannot be applied to {}: discard it, then \
                  import new material and rotate the key",
-                self.key_arn(&key)
+                self.state.key_arn(&key)
             )));
         }
         if key.pending_material().is_some_and(|pending| pending.id != current) {
@@ -153,7 +152,7 @@ impl Tx<'_> {
                 ErrorCode::ConflictException,
                 format!(
                     "a rotation of {} is under way; try again when it is done",
-                    self.key_arn(&key)
+                    self.state.key_arn(&key)
                 ),
             ));
         }
@@ -162,7 +161,7 @@ impl Tx<'_> {
                 ErrorCode::ConflictException,
                 format!(
                     "material {current} of {} has not reached this Region yet: try again",
-                    self.key_arn(&key)
+                    self.state.key_arn(&key)
                 ),
             ));
         };
@@ -174,7 +173,7 @@ impl Tx<'_> {
         let pending = (lost.introduced > encrypting.introduced).then_some(current);
         (changed.materials, changed.current) =
             order_materials(changed.materials, encrypting.id, pending);
-        self.put_key(changed);
+        self.keys().put_key(changed);
         DONE
     }
 
@@ -185,8 +184,7 @@ impl Tx<'_> {
 
     fn remove_reconciliation(&mut self, entry: &Reconciliation) {
         self.batch.delete(Table::Reconciliations, reconciliation_row(entry));
-        let mut left =
-            self.state.replication.reconciliations.get(&entry.key).cloned().unwrap_or_default();
+        let mut left = self.state.reconciliations.get(&entry.key).cloned().unwrap_or_default();
         left.remove(&entry.lost.version.epoch);
         // Earlier versions stored one report per key, in a row that is named by the key's id alone.
         // Delete that row, and store the remaining reports under their present names.
@@ -196,9 +194,9 @@ impl Tx<'_> {
             self.batch.put(Table::Reconciliations, row, codec::encode(&**other));
         }
         if left.is_empty() {
-            self.state.replication.reconciliations.remove_mut(&entry.key);
+            self.state.reconciliations.remove_mut(&entry.key);
         } else {
-            self.state.replication.reconciliations.insert_mut(entry.key, left);
+            self.state.reconciliations.insert_mut(entry.key, left);
         }
     }
 }

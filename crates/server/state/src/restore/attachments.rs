@@ -12,6 +12,7 @@ use super::revocations::EndedAccess;
 use super::timeline::{KeyVersion, KeyVersions};
 use crate::keys::grants::Grant;
 use crate::keys::rows::{Alias, Key};
+use crate::state::State;
 use crate::tx::Tx;
 
 /// The aliases that the restored Region gets.
@@ -80,7 +81,7 @@ impl<'a> Aliases<'a> {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Gives a key the grants of its newest version, except those that a sibling has revoked.
     pub(super) fn merge_grants(&mut self, versions: &KeyVersions<'_>, ended: &mut EndedAccess) {
         let (key, heads) = (versions.newest.key.id, &versions.heads);
@@ -103,7 +104,7 @@ impl Tx<'_> {
         for grant in self.state.grants_of(key, None).cloned().collect::<Vec<_>>() {
             if !stands(&grant) {
                 report(&grant);
-                self.remove_grant(&grant);
+                self.keys().remove_grant(&grant);
             }
         }
         for grant in heads.iter().rev().flat_map(|head| head.state.grants_of(key, None)) {
@@ -111,7 +112,7 @@ impl Tx<'_> {
                 continue;
             }
             if stands(grant) && self.fits_version(grant) {
-                self.put_grant(Arc::clone(grant));
+                self.keys().put_grant(Arc::clone(grant));
             } else {
                 report(grant);
             }
@@ -126,7 +127,7 @@ impl Tx<'_> {
             && self.state.key_use(&key) != Some(last)
             && self.fits_version(last)
         {
-            self.put_key_use(key, *last);
+            self.keys().put_key_use(key, *last);
         }
     }
 
@@ -138,23 +139,24 @@ impl Tx<'_> {
         let contested = wanted.extract_if(.., |_, claim| claim.is_contested);
         report.contested_aliases.extend(contested.map(|(slot, _)| slot));
         let mut recounted: BTreeSet<KeyId> = BTreeSet::new();
-        for (slot, known) in &self.state.keys.aliases().clone() {
+        for (slot, known) in &self.state.aliases().clone() {
             if wanted.get(slot).is_none_or(|it| it.alias.target != known.target) {
                 report.changed_aliases.insert(slot.clone());
                 recounted.insert(known.target);
-                self.remove_alias(known);
+                self.keys().remove_alias(known);
             }
         }
         for Claim { alias, .. } in wanted.into_values() {
             if self.state.alias(alias.account, &alias.name) != Some(&alias) {
                 recounted.insert(alias.target);
-                self.put_alias(Arc::unwrap_or_clone(alias));
+                self.keys().put_alias(Arc::unwrap_or_clone(alias));
             }
         }
         for id in recounted {
             let aliases = u32::try_from(self.state.alias_names(id).count()).unwrap_or(u32::MAX);
             if let Some(key) = self.state.key(&id) {
-                self.put_key(Key { aliases, ..Key::clone(key) });
+                let key = Key { aliases, ..Key::clone(key) };
+                self.keys().put_key(key);
             }
         }
     }

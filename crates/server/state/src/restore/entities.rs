@@ -87,9 +87,9 @@ fn lose_restrictions(heads: &[Version<'_>], winner: Version<'_>) -> Vec<Principa
     states.flat_map(|state| state.dependents_of(winner.row)).collect()
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     pub(super) fn merge_entities(&mut self, timeline: &Timeline<'_>, ended: &mut EndedAccess) {
-        let homes = timeline.backup.identities.entities().values();
+        let homes = timeline.backup.entities().values();
         let entities = || homes.clone().flat_map(|all| all.rows.values()).filter(|it| !it.deleted);
         let mut conflicts = Vec::new();
         for entity in entities() {
@@ -112,7 +112,7 @@ impl Tx<'_> {
                 (Some(deleter), _) => {
                     let feed_index = self.state.feed_head() + 1;
                     let entity = Entity { feed_index, ..Entity::clone(entity) };
-                    self.delete_restored_entity(&entity, deleter.time);
+                    self.identities().delete_restored_entity(&entity, deleter.time);
                     self.edit_principal(&entity, |it| it.kinds = PrincipalKinds::default());
                     if entity.kind == EntityKind::OidcProvider {
                         ended.providers.insert(entity.arn);
@@ -157,7 +157,7 @@ impl Tx<'_> {
         }
         let is_own = row.home == self.state.region_id();
         let feed_index = if is_own { self.state.feed_head() + 1 } else { row.feed_index };
-        self.put_entity(Entity { feed_index, ..row.clone() });
+        self.identities().put_entity(Entity { feed_index, ..row.clone() });
         self.edit_principal(row, |principal| principal.kinds = PrincipalKinds::default());
     }
 
@@ -178,12 +178,12 @@ impl Tx<'_> {
         if entity.home == self.state.region_id() {
             let mut principal = Principal::clone(self.state.principal(&arn)?);
             edit(&mut principal);
-            self.put_principal(principal);
+            self.identities().put_principal(principal);
         } else {
             let mut row =
                 ForeignPrincipal::clone(self.state.foreign_principal(&arn, &entity.home)?);
             edit(&mut row.principal);
-            self.put_foreign_principal(row);
+            self.identities().put_foreign_principal(row);
         }
         Some(arn)
     }
@@ -200,13 +200,10 @@ pub(super) fn list_lost_callers(timeline: &Timeline<'_>, ended: &mut EndedAccess
                 ended.lost_principals.insert(row.arn.clone());
             }
         }
-        let own = state
-            .identities
-            .access_keys()
-            .values()
-            .filter(|key| state.foreign_replication(key).is_none());
+        let own =
+            state.access_keys().values().filter(|key| state.foreign_replication(key).is_none());
         for key in own.filter(|key| key.active && key.session.is_none()) {
-            if !backup.identities.access_keys().contains_key(&key.id) {
+            if !backup.access_keys().contains_key(&key.id) {
                 ended.lost_access_keys.insert(key.id.clone());
             }
         }

@@ -37,7 +37,7 @@ impl RestoreSource {
 fn go_back(state: &mut State, then: &State, undo: &[String]) -> Result<BTreeSet<KeyId>, KmsError> {
     state.keep_backup_rule(then);
     let batch = &mut Batch::default();
-    let mut tx = Tx { now: state.time, state, batch };
+    let mut tx = Tx::new(state, batch, state.time);
     let mut undone = BTreeSet::new();
     for name in undo {
         undone.extend(tx.undo(then, name)?);
@@ -48,18 +48,16 @@ fn go_back(state: &mut State, then: &State, undo: &[String]) -> Result<BTreeSet<
             in_doubt.insert(key.id);
         }
     }
-    for alias in
-        tx.state.keys.aliases().clone().values().filter(|it| then.key(&it.target).is_some())
-    {
-        tx.remove_alias(alias);
+    for alias in tx.state.aliases().clone().values().filter(|it| then.key(&it.target).is_some()) {
+        tx.keys().remove_alias(alias);
     }
-    for alias in then.keys.aliases().values() {
+    for alias in then.aliases().values() {
         if tx.state.key(&alias.target).is_some() {
             tx.state.index_alias(Arc::clone(alias));
         }
     }
     let (home, newest) = (then.region_id(), tx.state.clone());
-    for old in then.identities.entities().get(&home).into_iter().flat_map(|all| all.rows.values()) {
+    for old in then.entities().get(&home).into_iter().flat_map(|all| all.rows.values()) {
         let new = newest.entity(&home, &old.arn).filter(|new| new.id == old.id && *new != old);
         // `may_allow_more` knows nothing of an issuer's audiences and keys.
         let is_provider = old.kind == keyward_model::EntityKind::OidcProvider;
@@ -70,7 +68,7 @@ fn go_back(state: &mut State, then: &State, undo: &[String]) -> Result<BTreeSet<
     Ok(in_doubt)
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Puts back the rows of a principal, an entity or an access key. Returns a key instead.
     fn undo(&mut self, then: &State, name: &str) -> Result<Option<KeyId>, KmsError> {
         let key = name.rsplit_once(":key/").map_or(name, |(_, id)| id).parse().ok();
@@ -82,7 +80,7 @@ impl Tx<'_> {
                 ))),
             };
         }
-        let principal = then.identities.principals().get(name).cloned();
+        let principal = then.principal_rows().get(name).cloned();
         let entity = then.entity(&then.region_id(), name).cloned();
         let access_key = then.access_key(name).cloned();
         let found = [
@@ -123,7 +121,7 @@ impl Tx<'_> {
         }));
         for grant in self.state.grants_of(old.id, None).cloned().collect::<Vec<_>>() {
             if is_undone || then.grant(old.id, grant.id).is_none() {
-                self.remove_grant(&grant);
+                self.keys().remove_grant(&grant);
             }
         }
         for grant in then.grants_of(old.id, None).filter(|_| is_undone) {

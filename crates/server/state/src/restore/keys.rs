@@ -21,6 +21,7 @@ use crate::keys::grants::GrantId;
 use crate::keys::import::MaterialDeletion;
 use crate::keys::multi_region::MultiRegionKey;
 use crate::keys::rows::Key;
+use crate::state::State;
 use crate::tx::Tx;
 
 /// Why a key or a material of a source is not restored.
@@ -66,7 +67,7 @@ fn is_off(key: &Key) -> bool {
     key.state == KeyState::Disabled || is_scheduled(key)
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     pub(super) fn merge_keys(
         &mut self,
         timeline: &Timeline<'_>,
@@ -146,7 +147,7 @@ impl Tx<'_> {
             (false, KeyState::Updating) => KeyState::Updating,
             (false, _) => KeyState::Enabled,
         };
-        self.update_import_state(&mut key);
+        self.state.update_import_state(&mut key);
         let row = self.joined_row(timeline, leading, &key);
         let added = key.materials.iter().map(|material| material.id);
         let added: Vec<_> = added.filter(|it| key.has_token(it) && !own_has(it)).collect();
@@ -172,7 +173,7 @@ impl Tx<'_> {
                 .extend(added.iter().chain(&gaps.lost).map(|it| ((id, *it), cause)));
             if matches!(own.state, KeyState::Enabled | KeyState::Updating) {
                 report.closed_keys.insert(id);
-                self.put_key(Key { state: KeyState::Disabled, ..own.clone() });
+                self.keys().put_key(Key { state: KeyState::Disabled, ..own.clone() });
             }
             return Ok(());
         }
@@ -202,12 +203,12 @@ impl Tx<'_> {
         for material in added {
             if let Some(token) = plan.tokens.get(&(id, material)) {
                 self.merge_domain_key(token, timeline, plan);
-                self.store_token(&material, token)?;
+                self.keys().store_token(&material, token)?;
             }
         }
         self.keep_material_deletions(timeline, &key);
         if own != Some(&key) {
-            self.put_key(key);
+            self.keys().put_key(key);
         }
         let Some(mut row) = row else { return Ok(()) };
         let known = self.state.multi_region(&id).cloned();
@@ -216,9 +217,9 @@ impl Tx<'_> {
         }
         if known.as_deref() != Some(&row) {
             // The source's place in the feed may belong to another row here.
-            self.publish_multi_region(row);
+            self.keys().publish_multi_region(row);
         }
-        self.update_key_state(id)
+        self.keys().update_key_state(id)
     }
 
     /// Returns the replication row of a multi-Region key: the leading version's, with all deletions.
@@ -240,7 +241,8 @@ impl Tx<'_> {
             replication.last_generation = replication.last_generation.max(last);
         }
         replication.window_days = None;
-        let is_primary = self.own_region().is_ok_and(|own| own == replication.version.epoch.region);
+        let is_primary =
+            self.state.own_region().is_ok_and(|own| own == replication.version.epoch.region);
         let is_same =
             (&key.materials, key.current) == (&leading.key.materials, leading.key.current);
         replication.version.sequence += u64::from(is_primary && !is_same);
@@ -270,7 +272,7 @@ impl Tx<'_> {
                 DomainKey { sealed: SealedDomainKey { id, copies }, created }
             }
         };
-        self.put_domain_key(key);
+        self.cluster().put_domain_key(key);
     }
 
     /// Records the deletions of imported material that the backup never had, so that no later merge
@@ -284,7 +286,7 @@ impl Tx<'_> {
                 let account =
                     (self.state.version() >= RegionVersion::GUARDS).then_some(key.account);
                 let row = MaterialDeletion { material, deleted, number, account };
-                self.put_material_deletion(row);
+                self.keys().put_material_deletion(row);
             }
         }
     }

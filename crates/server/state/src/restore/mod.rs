@@ -108,7 +108,7 @@ pub fn restore(
     plan: &RestorePlan,
 ) -> Result<EndedAccess, KmsError> {
     let now = state.time;
-    let mut tx = Tx { state, batch, now };
+    let mut tx = Tx::new(state, batch, now);
     tx.replace_roots(plan)?;
     let ended = tx.restore_contents(plan)?;
     match tx.state.domain_keys.values().find(|key| key.sealed.copies.is_empty()) {
@@ -127,7 +127,7 @@ pub fn preview_restore(
     plan: &RestorePlan,
 ) -> Result<(State, EndedAccess), KmsError> {
     let (mut state, batch) = (backup.clone(), &mut Batch::default());
-    let ended = Tx { state: &mut state, batch, now: backup.time }.restore_contents(plan)?;
+    let ended = Tx::new(&mut state, batch, backup.time).restore_contents(plan)?;
     Ok((state, ended))
 }
 
@@ -136,11 +136,11 @@ fn unsealable(id: DomainKeyId) -> KmsError {
     KmsError::new(ErrorCode::KeyUnavailableException, message)
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     fn restore_contents(&mut self, plan: &RestorePlan) -> Result<EndedAccess, KmsError> {
         let unchanged = self.before_change();
         let is_required = plan.newest(self.state).journal().is_required;
-        self.restore_journal(is_required && plan.rehearsal.is_none());
+        self.backups().restore_journal(is_required && plan.rehearsal.is_none());
         let mut certainly_deleted = BTreeSet::new();
         for tombstone in &plan.deleted {
             self.keep_deleted(tombstone)?;
@@ -150,8 +150,8 @@ impl Tx<'_> {
             }
         }
         for (key, material) in &plan.deleted_materials {
-            if let Some(key) = self.state.key(key) {
-                self.remove_import(Key::clone(key), *material);
+            if let Some(key) = self.state.key(key).map(|key| Key::clone(key)) {
+                self.keys().remove_import(key, *material);
             }
         }
         let backup = self.state.clone();
@@ -159,12 +159,12 @@ impl Tx<'_> {
         self.give_up_nodes(plan);
         let mut ended = EndedAccess::default();
         self.end_temporary_access(&mut ended)?;
-        self.clear_fault_rules(None)?;
+        self.cluster().clear_fault_rules(None)?;
         for later in timeline.news() {
             self.keep_revoked(later, &mut ended)?;
             self.keep_store_restrictions(later, &certainly_deleted);
-            self.keep_authors(later);
-            self.keep_retirements(later);
+            self.records().keep_authors(later);
+            self.cluster().keep_retirements(later);
         }
         if !plan.later.is_empty() {
             self.merge_entities(&timeline, &mut ended);
@@ -177,7 +177,8 @@ impl Tx<'_> {
             if let Some(key) = self.state.key(id)
                 && matches!(key.state, KeyState::Enabled | KeyState::Updating)
             {
-                self.put_key(Key { state: KeyState::Disabled, ..Key::clone(key) });
+                let key = Key { state: KeyState::Disabled, ..Key::clone(key) };
+                self.keys().put_key(key);
                 ended.merged.closed_keys.insert(*id);
             }
         }
@@ -194,20 +195,21 @@ impl Tx<'_> {
         self.record_history_start(cause, self.state.stamp_at(plan.began));
         if let Some(start) = self.state.history_start.clone() {
             let parent = Some((backup.history_id(), backup.time));
-            self.put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
+            self.cluster()
+                .put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
         }
         let is_whole = ended.merged.lost_keys.is_empty() && ended.merged.lost_materials.is_empty();
         // What a source has merged does not count: it took no revocation of a row that it lacked.
         for source in plan.later.iter().filter(|_| is_whole) {
             if Some(source.journal().head()) != plan.incomplete {
-                self.note_merged(source);
+                self.backups().note_merged(source);
             }
         }
         let passed = plan.passed.iter().copied().filter(|_| is_whole);
-        self.note_restored(passed.chain([backup.journal().head()]));
-        let read = plan.later.iter().flat_map(State::read_trail_ends);
-        self.note_trail_ends(read.chain(plan.trail_ends.iter().copied()));
-        self.raise_rank(plan.later.iter().filter_map(State::rank).max().unwrap_or(0));
+        self.backups().note_restored(passed.chain([backup.journal().head()]));
+        let read = plan.later.iter().flat_map(|it| it.read_trail_ends());
+        self.backups().note_trail_ends(read.chain(plan.trail_ends.iter().copied()));
+        self.backups().raise_rank(plan.later.iter().filter_map(|it| it.rank()).max().unwrap_or(0));
         // The new operator has this stamp.
         self.now = self.now.max(self.state.stamp_at(plan.began));
         self.record_change(&unchanged, (plan.history, 0), None);
@@ -222,8 +224,8 @@ impl Tx<'_> {
         for node in plan.lost.keys().chain(self.state.invitations.values().map(|one| &one.node)) {
             disk_counters.entry(*node).or_default();
         }
-        self.put_counters(disk_counters);
-        self.remove_invitations(|_| true);
+        self.cluster().put_counters(disk_counters);
+        self.cluster().remove_invitations(|_| true);
         let mut lost = BTreeMap::clone(&self.state.lost);
         lost.extend(plan.lost.iter().map(|(node, address)| (*node, address.clone())));
         self.put_recovery(plan.history, lost);
@@ -240,12 +242,12 @@ impl Tx<'_> {
         if let Some(key) = self.state.key(&tombstone.key).cloned() {
             let restored = key.materials.iter().map(|material| material.id);
             materials.extend(restored.filter(|id| !tombstone.materials.contains(id)));
-            self.record_replica_deletion(&tombstone.key)?;
+            self.keys().record_replica_deletion(&tombstone.key)?;
             let key = Key::clone(&key);
-            self.remove_key(&key);
+            self.keys().remove_key(&key);
         }
         let number = self.state.deletion_count() + 1;
-        self.put_tombstone(Tombstone { number, materials, ..tombstone.clone() });
+        self.keys().put_tombstone(Tombstone { number, materials, ..tombstone.clone() });
         Ok(())
     }
 
@@ -256,7 +258,7 @@ impl Tx<'_> {
             matches!(key.state, KeyState::PendingDeletion | KeyState::PendingReplicaDeletion)
         });
         for key in scheduled.map(|key| key.id).collect::<Vec<_>>() {
-            self.cancel_deletion(key)?;
+            self.keys().cancel_deletion(key)?;
             ended.spared_keys.insert(key);
         }
         Ok(())
@@ -265,7 +267,7 @@ impl Tx<'_> {
     /// Makes the new node's roots the only roots of the Region.
     fn replace_roots(&mut self, plan: &RestorePlan) -> Result<(), KmsError> {
         for id in &plan.roots {
-            self.put_root(Root { id: id.clone(), node: plan.node });
+            self.cluster().put_root(Root { id: id.clone(), node: plan.node });
         }
         let ids: Vec<DomainKeyId> = self.state.domain_keys.keys().copied().collect();
         for id in ids {
@@ -281,17 +283,17 @@ impl Tx<'_> {
                 }
             }
             if key.sealed.copies.is_empty() && self.state.is_pending_domain_key(&key) {
-                self.remove_domain_key(id);
+                self.cluster().remove_domain_key(id);
                 continue;
             }
             if key.sealed.copies.is_empty() {
                 return Err(unsealable(id));
             }
-            self.put_domain_key(key);
+            self.cluster().put_domain_key(key);
         }
         let others: Vec<Root> = self.state.roots.values().cloned().collect();
         for root in others.iter().filter(|root| !plan.roots.contains(&root.id)) {
-            self.remove_root(root);
+            self.cluster().remove_root(root);
         }
         Ok(())
     }

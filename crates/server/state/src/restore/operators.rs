@@ -19,7 +19,7 @@ impl State {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Creates an operator, and disables those of earlier restores, whose place it takes. Under the
     /// two-person rule they stay, because one of them may be the only second person.
     pub(super) fn replace_operators(
@@ -38,11 +38,10 @@ impl Tx<'_> {
         let kinds = PrincipalKinds { operator: true, ..PrincipalKinds::default() };
         // With the time of the backup, a later merge would take it for one that a sibling deleted.
         let now = self.now.max(began);
-        Tx { state: self.state, batch: self.batch, now }.create_principal(
-            arn,
-            kinds,
-            Some(certificate),
-        )?;
-        ended.operators.iter().try_for_each(|arn| self.set_principal_disabled(arn, true).map(drop))
+        self.at(now).certificates().create_principal(arn, kinds, Some(certificate))?;
+        ended
+            .operators
+            .iter()
+            .try_for_each(|arn| self.identities().set_principal_disabled(arn, true).map(drop))
     }
 }

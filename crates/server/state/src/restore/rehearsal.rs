@@ -9,6 +9,7 @@ use crate::certificates::rows::OutsideAuthority;
 use crate::cluster::rows::RegionFacts;
 use crate::identities::apply::principals::disable;
 use crate::identities::rows::Principal;
+use crate::state::State;
 use crate::tx::Tx;
 
 /// The certificate authority of a rehearsal. The original has never certified it.
@@ -20,49 +21,50 @@ pub struct RehearsalAuthority {
     pub private_key: SealedToken,
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Removes everything with which the Region could reach its original, or accept its callers.
     pub(super) fn isolate(&mut self, authority: &RehearsalAuthority) -> Result<(), KmsError> {
         let original = self.state.clone();
         let Some(facts) = &original.region else { return Ok(()) };
-        self.put_region(RegionFacts {
+        self.cluster().put_region(RegionFacts {
             ca_certificate: authority.certificate.clone(),
             ca_private_key: authority.private_key.clone(),
             ..RegionFacts::clone(facts)
         });
-        self.put_former_authorities(BTreeMap::new());
-        self.put_node_certificates(BTreeMap::new());
+        self.certificates().put_former_authorities(BTreeMap::new());
+        self.cluster().put_node_certificates(BTreeMap::new());
         self.put_recovery(original.history_id(), BTreeMap::new());
         for peer in original.peer_regions() {
-            self.remove_peer_region(&peer.region);
+            self.links().remove_peer_region(&peer.region);
         }
         // Linked Regions seal material to this key.
-        self.remove_region_key();
+        self.links().remove_region_key();
         if let Some(key) = &original.recovery_key {
-            self.remove_recovery_key(&key.public_key)?;
+            self.cluster().remove_recovery_key(&key.public_key)?;
         }
         self.set_approval_rule(None)?;
         self.forget_token_tasks();
 
-        for key in original.identities.access_keys().values() {
-            if self.state.identities.access_keys().contains_key(&key.id) {
-                self.remove_access_key(key);
+        for key in original.access_keys().values() {
+            if self.state.access_keys().contains_key(&key.id) {
+                self.identities().remove_access_key(key);
             }
         }
         // The principals stay, so that the new operator can test their permissions.
         for known in original.principals().filter(|known| !known.certificates.is_empty()) {
             let mut principal = Principal::clone(known);
             principal.certificates.values_mut().for_each(|record| record.revoked = true);
-            self.put_principal(principal);
+            self.identities().put_principal(principal);
         }
         for known in original.authorities().filter(|known| known.is_trusted()) {
             let mut authority = OutsideAuthority::clone(known);
             disable(&mut authority.removal_counts, original.history_id());
-            self.put_authority(authority);
+            self.certificates().put_authority(authority);
         }
-        for entity in original.identities.entities().values().flat_map(|all| all.rows.values()) {
+        for entity in original.entities().values().flat_map(|all| all.rows.values()) {
             if entity.kind == EntityKind::OidcProvider && !entity.deleted {
-                self.delete_restored_entity(entity, self.now);
+                let now = self.now;
+                self.identities().delete_restored_entity(entity, now);
             }
         }
         Ok(())

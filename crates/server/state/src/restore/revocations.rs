@@ -114,19 +114,18 @@ impl EndedAccess {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Ends all sessions, approvals and break-glass seals. Each may have been revoked or used since.
     pub(super) fn end_temporary_access(&mut self, ended: &mut EndedAccess) -> Result<(), KmsError> {
-        let sessions =
-            self.state.identities.access_keys().values().filter(|key| key.session.is_some());
+        let sessions = self.state.access_keys().values().filter(|key| key.session.is_some());
         for key in sessions.cloned().collect::<Vec<_>>() {
             if self.state.access_key(&key.id).is_some() {
                 ended.sessions += usize::from(!key.is_expired(self.date()));
-                self.end_access_key(&key);
+                self.identities().end_access_key(&key);
             }
         }
         ended.approvals = self.state.approvals().values().filter(|it| it.status.is_live()).count();
-        self.end_approvals(crate::outcome::VoidCause::Restored);
+        self.identities().end_approvals(crate::outcome::VoidCause::Restored);
         // The row stays as a used seal, because it protects the role.
         let seals = Arc::clone(self.state.break_glass());
         for (account, seal) in seals.iter().filter(|(_, seal)| seal.opening.is_none()) {
@@ -141,7 +140,8 @@ impl Tx<'_> {
                 changes: Vec::new(),
                 unlisted_changes: 0,
             };
-            self.put_break_glass(*account, BreakGlass { opening: Some(opening), ..seal.clone() });
+            self.identities()
+                .put_break_glass(*account, BreakGlass { opening: Some(opening), ..seal.clone() });
             ended.seals.push(*account);
         }
         Ok(())
@@ -155,11 +155,7 @@ impl Tx<'_> {
     ) -> Result<(), KmsError> {
         let backup = self.state.clone();
         self.keep_principals_revoked(&backup, later, ended);
-        for key in backup
-            .identities
-            .access_keys()
-            .values()
-            .filter(|key| backup.access_key(&key.id).is_some())
+        for key in backup.access_keys().values().filter(|key| backup.access_key(&key.id).is_some())
         {
             self.keep_access_key_revoked(key, later, ended);
         }
@@ -169,7 +165,7 @@ impl Tx<'_> {
                 let mut authority = OutsideAuthority::clone(known);
                 keep_disabled(&mut authority.removal_counts, &removed.removal_counts);
                 ended.authorities.insert(known.fingerprint);
-                self.put_authority(authority);
+                self.certificates().put_authority(authority);
             }
         }
         let links = |state: &State| -> Vec<_> {
@@ -183,14 +179,14 @@ impl Tx<'_> {
             backup.recovery_key.as_ref().filter(|known| later.has_seen(&backup, known.set))
             && later.recovery_key.as_ref().is_none_or(|key| key.public_key != known.public_key)
         {
-            self.remove_recovery_key(&known.public_key)?;
+            self.cluster().remove_recovery_key(&known.public_key)?;
         }
         Ok(())
     }
 
     fn keep_principals_revoked(&mut self, backup: &State, later: &State, ended: &mut EndedAccess) {
         let time = later.has_seen(backup, backup.time).then_some(later.time);
-        for known in backup.identities.principals().values() {
+        for known in backup.principal_rows().values() {
             let row = later.principal(&known.arn).filter(|row| row.created == known.created);
             let mut row = row.map(|row| Principal::clone(row));
             if row.is_none()
@@ -203,24 +199,24 @@ impl Tx<'_> {
                 deleted.certificates.values_mut().for_each(|record| record.revoked = true);
             }
             if let Some(principal) = row.and_then(|row| ended.restrict(known, &row, time)) {
-                self.put_principal(principal);
+                self.identities().put_principal(principal);
             }
         }
-        for known in backup.identities.foreign().values() {
+        for known in backup.foreign().values() {
             let row = later.foreign_principal(&known.principal.arn, &known.home_id);
             let restricted =
                 row.and_then(|row| ended.restrict(&known.principal, &row.principal, time));
             if let Some(principal) = restricted {
                 let row = ForeignPrincipal { principal, ..ForeignPrincipal::clone(known) };
-                self.put_foreign_principal(row);
+                self.identities().put_foreign_principal(row);
             }
         }
     }
 
     fn keep_access_key_revoked(&mut self, key: &AccessKey, later: &State, ended: &mut EndedAccess) {
-        match later.identities.access_keys().get(&key.id) {
+        match later.access_keys().get(&key.id) {
             None if !later.has_seen(self.state, key.created.min(self.now)) => return,
-            None => self.end_access_key(key),
+            None => self.identities().end_access_key(key),
             Some(row) if row.active => return,
             Some(row) => {
                 let mut restricted = AccessKey { active: false, ..key.clone() };
@@ -233,7 +229,7 @@ impl Tx<'_> {
                 if restricted == *key {
                     return;
                 }
-                self.publish_access_key(restricted);
+                self.identities().publish_access_key(restricted);
             }
         }
         ended.access_keys.insert(key.id.clone());
@@ -258,8 +254,8 @@ impl Tx<'_> {
                 last.exposed_recovery_keys.extend(only_own.cloned());
             }
             let (number, now) = (last.number + 1, self.state.stamp_at(plan.began).max(lost.began));
-            self.put_secret_replacement(last);
-            Tx { state: self.state, batch: self.batch, now }.begin_replacement(number)?;
+            self.secrets().put_secret_replacement(last);
+            self.at(now).secrets().begin_replacement(number)?;
         }
         Ok(true)
     }

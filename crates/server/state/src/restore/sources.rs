@@ -132,13 +132,13 @@ impl RestoreSource {
     fn deletions<'a>(&'a self, backup: &'a State) -> impl Iterator<Item = Tombstone> + 'a {
         let state = self.state();
         let is_news = move |key: &KeyId| match (backup.key(key), backup.generation_of(key)) {
-            (None, _) => !backup.keys.tombstones().contains_key(key),
+            (None, _) => !backup.tombstones().contains_key(key),
             // The backup may have a replica that was created after this deletion.
             (Some(_), Some(generation)) => state.deleted_generation_of(key) >= generation,
             (Some(_), None) => true,
         };
-        state.keys.tombstones().values().filter(move |row| is_news(&row.key)).map(|row| {
-            let is_applied = self.applied.keys.tombstones().get(&row.key) == Some(row);
+        state.tombstones().values().filter(move |row| is_news(&row.key)).map(|row| {
+            let is_applied = self.applied.tombstones().get(&row.key) == Some(row);
             Tombstone { number: if is_applied { row.number } else { 0 }, ..Tombstone::clone(row) }
         })
     }
@@ -173,7 +173,7 @@ impl RestorePlan {
                 && !deleted_materials.contains(&(key, material))
         };
         for source in sources {
-            for key in source.states().flat_map(State::keys) {
+            for key in source.states().flat_map(|it| it.keys()) {
                 for material in key.materials.iter().map(|material| material.id) {
                     if !backup_has(key.id, material)
                         && !plan.tokens.contains_key(&(key.id, material))
@@ -187,7 +187,7 @@ impl RestorePlan {
         }
         let mut states: Vec<&State> = sources.iter().map(RestoreSource::state).collect();
         sort(&mut states);
-        for store in states.into_iter().flat_map(State::key_stores) {
+        for store in states.into_iter().flat_map(|it| it.key_stores()) {
             if backup.key_store(&store.id).is_none()
                 && opens(SourceSecret::Credential(store.id, &store.credential))
             {
@@ -204,7 +204,7 @@ impl RestorePlan {
 #[must_use]
 pub fn is_deleted_later(backup: &State, sources: &[RestoreSource], key: &KeyId) -> bool {
     backup.tombstone(key).is_none()
-        && sources.iter().any(|source| source.state().keys.tombstones().contains_key(key))
+        && sources.iter().any(|source| source.state().tombstones().contains_key(key))
 }
 
 /// Returns when one of the states last deleted an imported material.
@@ -212,8 +212,7 @@ pub(super) fn last_deletion<'a>(
     states: impl IntoIterator<Item = &'a State>,
     material: &KeyMaterialId,
 ) -> Option<Timestamp> {
-    let rows =
-        states.into_iter().filter_map(|state| state.keys.last_material_deletions().get(material));
+    let rows = states.into_iter().filter_map(|state| state.last_material_deletions().get(material));
     rows.map(|deletion| deletion.deleted).max()
 }
 
@@ -226,7 +225,7 @@ impl State {
 
     /// Returns the keys that this state has deleted, and that `other` still has.
     pub fn deleted_of<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = KeyId> + 'a {
-        let deleted = self.keys.tombstones().keys().filter(|key| self.key(key).is_none());
+        let deleted = self.tombstones().keys().filter(|key| self.key(key).is_none());
         deleted.filter(|key| other.key(key).is_some()).copied()
     }
 

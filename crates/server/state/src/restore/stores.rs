@@ -10,7 +10,7 @@ use crate::state::State;
 use crate::stores::rows::{HsmRegistration, KeyStore, PendingKey, PinStatus, StoreRow, TokenTask};
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, State> {
     /// Disconnects all stores. They may have been disconnected since the backup, their PINs may
     /// have changed, and a rehearsal must not touch the tokens of the living Region.
     pub(super) fn disconnect_restored_stores(&mut self, ended: &mut EndedAccess) {
@@ -19,7 +19,7 @@ impl Tx<'_> {
             store.enter(ConnectionState::Disconnected, None);
             store.change_token();
             ended.key_stores.insert(store.id);
-            self.put_key_store(store);
+            self.stores().put_key_store(store);
         }
     }
 
@@ -28,7 +28,7 @@ impl Tx<'_> {
     pub(super) fn leave_in_token(&mut self, key: KeyId) {
         let rows = self.state.hsms().filter_map(|hsm| self.state.pending_key(&hsm.cluster, key));
         for row in rows.cloned().collect::<Vec<_>>() {
-            self.remove_store_row(&StoreRow::Pending(row));
+            self.stores().remove_store_row(&StoreRow::Pending(row));
         }
     }
 
@@ -36,7 +36,7 @@ impl Tx<'_> {
     pub(super) fn forget_token_tasks(&mut self) {
         let rows = self.state.hsms().flat_map(|hsm| self.state.pending_keys(&hsm.cluster));
         for row in rows.cloned().collect::<Vec<_>>() {
-            self.remove_store_row(&StoreRow::Pending(row));
+            self.stores().remove_store_row(&StoreRow::Pending(row));
         }
     }
 
@@ -55,9 +55,9 @@ impl Tx<'_> {
             else {
                 return false;
             };
-            self.put_store_row(StoreRow::Hsm(hsm));
+            self.stores().put_store_row(StoreRow::Hsm(hsm));
         }
-        self.put_key_store(store.clone());
+        self.stores().put_key_store(store.clone());
         true
     }
 
@@ -74,17 +74,18 @@ impl Tx<'_> {
                 .filter(|hsm| (&hsm.module, &hsm.label) == (&known.module, &known.label));
             let accounts = same.map(|hsm| &hsm.accounts & &known.accounts).unwrap_or_default();
             let restricted = HsmRegistration { accounts, ..HsmRegistration::clone(&known) };
-            self.replace_registration(&known, restricted);
+            self.stores().replace_registration(&known, restricted);
             for row in later.pending_keys(&known.cluster).filter(|_| same.is_some()) {
                 if row.task == TokenTask::Destroy && deleted.contains(&row.key) {
-                    self.put_pending_key(PendingKey { since: self.now, ..PendingKey::clone(row) });
+                    let row = PendingKey { since: self.now, ..PendingKey::clone(row) };
+                    self.stores().put_pending_key(row);
                 }
             }
         }
         for known in self.state.key_stores().cloned().collect::<Vec<_>>() {
             let same = later.key_store(&known.id).filter(|it| it.credential == known.credential);
             if let Some(pin @ PinStatus::Rejected(_)) = same.map(|store| store.pin) {
-                self.put_key_store(KeyStore { pin, ..KeyStore::clone(&known) });
+                self.stores().put_key_store(KeyStore { pin, ..KeyStore::clone(&known) });
             }
         }
     }

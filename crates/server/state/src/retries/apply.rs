@@ -9,28 +9,29 @@ use keyward_model::limits::{
 use super::receipts::{CallAttempt, Receipt};
 use crate::codec;
 use crate::ids::CallId;
+use crate::retries::RetriesPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
 /// The most expired receipts that one command removes, so that it stays short after a pause.
 const EXPIRED_PER_COMMAND_MAX: usize = 256;
 
-impl Tx<'_> {
+impl Tx<'_, RetriesPart> {
     pub(crate) fn put_receipt(&mut self, receipt: Receipt) {
         self.batch.put(Table::Receipts, receipt.attempt.id, codec::encode(&receipt));
-        self.state.retries.receipts.insert(Arc::new(receipt));
+        self.state.receipts.insert(Arc::new(receipt));
     }
 
     fn remove_receipt(&mut self, id: &CallId) {
         self.batch.delete(Table::Receipts, *id);
-        self.state.retries.receipts.remove(id);
+        self.state.receipts.remove(id);
     }
 
     /// Removes the oldest receipts of the account that has a new one, while it has too many. A
     /// change is never rejected for this, since it may be a revocation.
     pub(crate) fn make_room_for(&mut self, new: &CallAttempt) {
         loop {
-            let receipts = &self.state.retries.receipts;
+            let receipts = &self.state.receipts;
             let limit = match receipts.bytes > RECEIPT_BYTES_PER_REGION_MAX {
                 true => RECEIPT_BYTES_PER_ACCOUNT_MIN,
                 false => RECEIPT_BYTES_PER_ACCOUNT_MAX,
@@ -47,7 +48,7 @@ impl Tx<'_> {
 
     pub(crate) fn remove_expired_receipts(&mut self) {
         for _ in 0..EXPIRED_PER_COMMAND_MAX {
-            let Some(id) = self.state.retries.receipts.expired(self.date()) else { return };
+            let Some(id) = self.state.receipts.expired(self.date()) else { return };
             self.remove_receipt(&id);
         }
     }
@@ -73,14 +74,14 @@ mod tests {
     }
 
     /// Adds receipts of a little more than 1 MiB each.
-    fn add(tx: &mut Tx<'_>, payer: u8, numbers: std::ops::Range<u8>) {
+    fn add(tx: &mut Tx<'_, RetriesPart>, payer: u8, numbers: std::ops::Range<u8>) {
         let mut entity = Entity::new(EntityKind::Role, account(payer), String::new());
         entity.description = " ".repeat(1 << 20);
         let subject = Subject::Entity(Arc::new(entity));
         for number in numbers {
             let (id, payer) = (id(payer, number), account(payer));
             let attempt = CallAttempt { id, payer, request_id: [0; 16], session_token: None };
-            tx.state.retries.receipts.insert(Arc::new(Receipt {
+            tx.state.receipts.insert(Arc::new(Receipt {
                 attempt: attempt.clone(),
                 expires: Timestamp(1 + i64::from(number)),
                 reply: Reply::Done,
@@ -90,14 +91,14 @@ mod tests {
         }
     }
 
-    fn kept(tx: &Tx<'_>, payer: u8) -> Vec<u8> {
-        tx.state.retries.receipts.of_payer(account(payer)).map(|id| id[1]).collect()
+    fn kept(tx: &Tx<'_, RetriesPart>, payer: u8) -> Vec<u8> {
+        tx.state.receipts.of_payer(account(payer)).map(|id| id[1]).collect()
     }
 
     #[test]
     fn an_account_loses_only_its_own_oldest_receipts_and_all_expire() {
         let (state, batch) = (&mut State::default(), &mut Batch::default());
-        let tx = &mut Tx { state, batch, now: Timestamp(0) };
+        let tx = &mut Tx::<RetriesPart>::new(state, batch, Timestamp(0));
         add(tx, 1, 0..1);
         for payer in 2..6 {
             add(tx, payer, 0..40);
@@ -114,7 +115,7 @@ mod tests {
         assert_eq!((kept(tx, 1), kept(tx, 2)), (vec![], vec![39]));
         tx.now = Timestamp(40);
         tx.remove_expired_receipts();
-        assert_eq!(*tx.state, State::default());
+        assert_eq!(*tx.state, RetriesPart::default());
         let deleted = |change: &&Change| matches!(change, Change::Delete(Table::Receipts, _));
         assert_eq!(tx.batch.changes.iter().filter(deleted).count(), 1 + 4 * 40 + 2 * 10);
     }

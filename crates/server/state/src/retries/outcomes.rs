@@ -6,10 +6,9 @@ use keyward_model::limits::{OUTCOME_KEPT_MS, OUTCOMES_KEPT_MAX};
 use keyward_model::{RegionVersion, Timestamp};
 
 use crate::codec;
-
 use crate::ids::CommandId;
 use crate::outcome::Outcome;
-use crate::state::State;
+use crate::retries::RetriesPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -20,11 +19,11 @@ const OUTCOME_GAP_MAX_MS: i64 = 60_000;
 /// for the thread that applies commands.
 const EXPIRED_PER_COMMAND_MAX: usize = 256;
 
-impl State {
+impl RetriesPart {
     /// Returns the outcome of a recently applied command.
     #[must_use]
     pub fn outcome(&self, id: &CommandId) -> Option<&Outcome> {
-        self.retries.outcomes.get(id).map(|recorded| &recorded.1)
+        self.outcomes.get(id).map(|recorded| &recorded.1)
     }
 
     /// Returns the time for the outcome of a command that has moved the stamp from `before` to `now`.
@@ -32,12 +31,12 @@ impl State {
         // Region time can jump after a night without power, or when an operator advances the clock. A
         // jump must not expire an outcome, because a retry would then apply the command a second time.
         let passed = (now.0 - before.0).min(OUTCOME_GAP_MAX_MS);
-        let last = self.retries.outcome_ages.last().map_or(now, |((last, _), ())| *last);
+        let last = self.outcome_ages.last().map_or(now, |((last, _), ())| *last);
         Timestamp(last.0.saturating_add(passed))
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, RetriesPart> {
     /// Records the outcome, and removes old outcomes, or the oldest ones if there are too many.
     /// `recorded_at` is Region time without its long jumps, and determines the age of outcomes.
     pub(crate) fn record_outcome(
@@ -52,18 +51,18 @@ impl Tx<'_> {
             id,
             codec::encode_with_details(self.state.version(), &recorded),
         );
-        self.state.retries.outcomes.insert_mut(id, Arc::new(recorded));
-        self.state.retries.outcome_ages.insert_mut((recorded_at, id), ());
+        self.state.outcomes.insert_mut(id, Arc::new(recorded));
+        self.state.outcome_ages.insert_mut((recorded_at, id), ());
         let is_gradual = self.state.version() >= RegionVersion::GRADUAL_EXPIRY;
         let mut left = if is_gradual { EXPIRED_PER_COMMAND_MAX } else { usize::MAX };
-        while let Some(&(time, id)) = self.state.retries.outcome_ages.first().map(|(age, ())| age) {
+        while let Some(&(time, id)) = self.state.outcome_ages.first().map(|(age, ())| age) {
             let is_old = left > 0 && time.0 + OUTCOME_KEPT_MS < recorded_at.0;
-            if !is_old && self.state.retries.outcomes.size() <= OUTCOMES_KEPT_MAX {
+            if !is_old && self.state.outcomes.size() <= OUTCOMES_KEPT_MAX {
                 break;
             }
             left = left.saturating_sub(1);
-            self.state.retries.outcome_ages.remove_mut(&(time, id));
-            self.state.retries.outcomes.remove_mut(&id);
+            self.state.outcome_ages.remove_mut(&(time, id));
+            self.state.outcomes.remove_mut(&id);
             self.batch.delete(Table::Outcomes, id);
         }
     }

@@ -17,7 +17,7 @@ use crate::ids::CallId;
 use crate::keys::grants::{Grant, GrantId};
 use crate::keys::rows::{Alias, Key};
 use crate::outcome::Reply;
-use crate::state::State;
+use crate::retries::RetriesPart;
 
 /// The memory of a receipt with its index entries, without its subject. Changing this number needs
 /// a Region version.
@@ -146,36 +146,10 @@ impl Receipts {
     }
 }
 
-impl State {
+impl RetriesPart {
     /// Returns the receipt of a call that has made its change, unless it has expired at `now`.
     #[must_use]
     pub fn receipt(&self, id: &CallId, now: Timestamp) -> Option<&Arc<Receipt>> {
-        self.retries.receipts.rows.get(id).filter(|receipt| now < receipt.expires)
-    }
-
-    /// Returns the state on which a retry is authorized: this one, and the row that the call itself
-    /// has removed. Otherwise a retried deletion would find nothing to ask a policy about. If
-    /// another row has taken the name since, that one counts.
-    #[must_use]
-    pub fn with_removed_row(&self, receipt: &Receipt) -> Self {
-        let mut state = self.clone();
-        match &receipt.subject {
-            Subject::RemovedAlias(alias)
-                if self.alias(alias.account, &alias.name).is_none()
-                    && self.key(&alias.target).is_some() =>
-            {
-                state.index_alias(Arc::clone(alias));
-            }
-            Subject::RemovedGrant(grant) if self.grant(grant.key, grant.id).is_none() => {
-                state.index_grant(Arc::clone(grant));
-            }
-            Subject::RemovedEntity(entity) if !self.has_namesake(entity) => {
-                state.index_entity(Arc::clone(entity));
-            }
-            Subject::ClosedBreakGlass(key) => state.index_access_key(Arc::clone(key)),
-            Subject::Decided(approval) => state.recall_approval(approval),
-            _ => {}
-        }
-        state
+        self.receipts.rows.get(id).filter(|receipt| now < receipt.expires)
     }
 }

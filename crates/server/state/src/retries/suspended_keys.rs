@@ -8,15 +8,17 @@ use keyward_model::{KeyId, KeyState};
 use super::receipts::{Receipt, Subject};
 use crate::ids::CallId;
 use crate::keys::rows::Key;
+use crate::retries::RetriesPart;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, RetriesPart> {
     pub(crate) fn suspend_key(&mut self, id: KeyId, call: Option<&CallId>) {
         if let Some(key) = self.state.key(&id)
             && key.state == KeyState::Enabled
             && self.state.awaits_backup(id, &key.current_material().id)
         {
-            self.put_key(Key { state: KeyState::Disabled, ..Key::clone(key) });
+            let key = Key { state: KeyState::Disabled, ..Key::clone(key) };
+            self.keys().put_key(key);
             if let Some(call) = call {
                 self.switch_receipt(call, KeyState::Disabled);
             }
@@ -27,7 +29,8 @@ impl Tx<'_> {
         if let Some(id) = self.switch_receipt(call, KeyState::Enabled)
             && let Some(key) = self.state.key(&id).filter(|key| key.state == KeyState::Disabled)
         {
-            self.put_key(Key { state: KeyState::Enabled, ..Key::clone(key) });
+            let key = Key { state: KeyState::Enabled, ..Key::clone(key) };
+            self.keys().put_key(key);
         }
     }
 
@@ -37,7 +40,7 @@ impl Tx<'_> {
         if key.state != KeyState::Disabled || !is_recent || self.state.journal().awaited == 0 {
             return;
         }
-        let creation = self.state.retries.receipts.of_payer(key.account).find(|call| {
+        let creation = self.state.receipts.of_payer(key.account).find(|call| {
             let subject = self.state.receipt(call, self.date()).map(|receipt| &receipt.subject);
             matches!(subject, Some(Subject::Key(created)) if created.id == key.id)
         });

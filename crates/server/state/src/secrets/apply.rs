@@ -9,6 +9,7 @@ use super::META_SECRET_REPLACEMENT;
 use super::replacement::{NewSecrets, ReplacementProgress, SecretReplacement, SecretsCommand};
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
+use crate::secrets::SecretsPart;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -21,7 +22,7 @@ fn invalid_state(message: String) -> KmsError {
     KmsError::new(ErrorCode::KMSInvalidStateException, message)
 }
 
-impl Tx<'_> {
+impl Tx<'_, SecretsPart> {
     pub(crate) fn run_secrets_command(&mut self, command: &SecretsCommand) -> Outcome {
         match command {
             SecretsCommand::Begin { number } => self.begin_replacement(*number),
@@ -32,19 +33,19 @@ impl Tx<'_> {
                 }
             }
             SecretsCommand::ReplacePeerAuthority { region, former, certificate } => {
-                let known = &self.linked_region(region)?.ca_certificate;
+                let known = &self.state.linked_region(region)?.ca_certificate;
                 if known != former && known != certificate {
                     return Err(invalid_state(format!(
                         "the authority of {region} was replaced meanwhile"
                     )));
                 }
-                self.replace_peer_authority(region, certificate)
+                self.certificates().replace_peer_authority(region, certificate)
             }
         }
     }
 
     pub(crate) fn begin_replacement(&mut self, number: u64) -> Outcome {
-        let last = self.state.secrets.replacement.clone();
+        let last = self.state.replacement.clone();
         let next = last.as_ref().map_or(1, |last| last.number + 1);
         if last.as_ref().is_some_and(|last| last.number == number) {
             return DONE;
@@ -58,7 +59,7 @@ impl Tx<'_> {
         let mut exposed = last.map(|last| last.exposed_recovery_keys.clone()).unwrap_or_default();
         // Otherwise the next snapshot would give the new secrets to whoever has this key.
         if let Some(key) = self.state.recovery_key.clone() {
-            self.remove_recovery_key(&key.public_key)?;
+            self.cluster().remove_recovery_key(&key.public_key)?;
             exposed.push(key.public_key.clone());
             exposed.drain(..exposed.len().saturating_sub(EXPOSED_RECOVERY_KEYS_MAX));
         }
@@ -88,7 +89,7 @@ impl Tx<'_> {
             (ReplacementProgress::AddDomainKey(sealed), None)
                 if row.new_domain_key(self.state).is_none() =>
             {
-                self.add_domain_key(sealed)?;
+                self.cluster().add_domain_key(sealed)?;
                 row.domain_key = Some(sealed.id);
             }
             (ReplacementProgress::Replace(new), None) => self.replace_secrets(&mut row, new)?,
@@ -98,7 +99,7 @@ impl Tx<'_> {
                 for id in &ids {
                     // It may have ended with an earlier one.
                     if self.state.access_key(id).is_some() {
-                        self.delete_access_key(id)?;
+                        self.identities().delete_access_key(id)?;
                     }
                 }
                 row.has_ended_sessions = ids.len() < SESSIONS_ENDED_AT_ONCE;
@@ -133,20 +134,20 @@ impl Tx<'_> {
         if !sealed.into_iter().all(|secret| row.protects(self.state, secret)) {
             return Err(invalid_state("the new secrets need the new domain key".to_owned()));
         }
-        self.replace_authority(
+        self.certificates().replace_authority(
             &new.former_ca_certificate,
             &new.ca_certificate,
             &new.ca_private_key,
         )?;
         // A Region has these two only once it has made a peer bundle.
         if self.state.region_key().is_some() {
-            self.put_region_key(new.region_key.clone());
-            self.put_deletion_secret(new.deletion_secret.clone());
+            self.links().put_region_key(new.region_key.clone());
+            self.keys().put_deletion_secret(new.deletion_secret.clone());
         }
-        self.remove_invitations(|_| true);
+        self.cluster().remove_invitations(|_| true);
         // A key that was set since the beginning pins the exposed authority.
         if let Some(key) = self.state.recovery_key.clone() {
-            self.remove_recovery_key(&key.public_key)?;
+            self.cluster().remove_recovery_key(&key.public_key)?;
         }
         let certificates = self.state.node_certificates.iter();
         row.node_certificates = certificates.map(|(node, it)| (*node, it.serial.clone())).collect();
@@ -156,6 +157,6 @@ impl Tx<'_> {
 
     pub(crate) fn put_secret_replacement(&mut self, row: SecretReplacement) {
         self.batch.put(Table::Meta, META_SECRET_REPLACEMENT, codec::encode(&row));
-        self.state.secrets.replacement = Some(Arc::new(row));
+        self.state.replacement = Some(Arc::new(row));
     }
 }

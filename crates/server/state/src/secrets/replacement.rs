@@ -14,7 +14,7 @@ use crate::ids::HistoryId;
 use crate::keys::replica_deletion::DeletionSecret;
 use crate::keys::rows::Key;
 use crate::links::rows::RegionKey;
-use crate::state::State;
+use crate::secrets::SecretsPart;
 use crate::stores::rows::KeyStore;
 
 /// The last replacement of the Region's secrets.
@@ -127,24 +127,24 @@ pub enum ReplacementStep {
 impl SecretReplacement {
     /// Returns the replacement's domain key. A restore or a removal can drop one that is not active.
     #[must_use]
-    pub fn new_domain_key<'a>(&self, state: &'a State) -> Option<&'a Arc<DomainKey>> {
+    pub fn new_domain_key<'a>(&self, state: &'a SecretsPart) -> Option<&'a Arc<DomainKey>> {
         state.domain_keys.get(&self.domain_key?)
     }
 
     /// Returns whether a domain key is the replacement's, or a later one.
-    fn is_new(&self, state: &State, id: DomainKeyId) -> bool {
+    fn is_new(&self, state: &SecretsPart, id: DomainKeyId) -> bool {
         let pair = self.new_domain_key(state).zip(state.domain_keys.get(&id));
         pair.is_some_and(|(first, key)| first.sealed.id == id || key.created > first.created)
     }
 
     /// Returns whether a secret is sealed under a domain key that was not exposed.
-    pub(crate) fn protects(&self, state: &State, secret: &SealedToken) -> bool {
+    pub(crate) fn protects(&self, state: &SecretsPart, secret: &SealedToken) -> bool {
         secret.domain_key_id().is_some_and(|id| self.is_new(state, id))
     }
 
     /// Returns the steps that are left, in their order.
     #[must_use]
-    pub fn open_steps(&self, state: &State) -> Vec<ReplacementStep> {
+    pub fn open_steps(&self, state: &SecretsPart) -> Vec<ReplacementStep> {
         let mut steps = Vec::new();
         if self.completed.is_some() {
             return steps;
@@ -188,10 +188,9 @@ impl SecretReplacement {
     /// Of other Regions' sessions, the state has only the hash of the token.
     pub(crate) fn exposed_sessions<'a>(
         &'a self,
-        state: &'a State,
+        state: &'a SecretsPart,
     ) -> impl Iterator<Item = &'a Arc<AccessKey>> {
-        let sessions =
-            state.identities.sessions().expiries.keys().filter_map(|(_, id)| state.access_key(id));
+        let sessions = state.sessions().expiries.keys().filter_map(|(_, id)| state.access_key(id));
         sessions.filter(move |key| {
             state.foreign_replication(key).is_none()
                 && !key.is_expired(state.date())
@@ -202,11 +201,10 @@ impl SecretReplacement {
     /// Returns the exposed access keys, including those of linked Regions.
     pub fn exposed_access_keys<'a>(
         &'a self,
-        state: &'a State,
+        state: &'a SecretsPart,
     ) -> impl Iterator<Item = &'a Arc<AccessKey>> {
         // The ids of sessions sort after the others.
-        let lasting =
-            state.identities.access_keys().values().take_while(|key| key.session.is_none());
+        let lasting = state.access_keys().values().take_while(|key| key.session.is_none());
         lasting
             .filter(move |key| self.is_exposed(key.created) && state.access_key(&key.id).is_some())
     }
@@ -214,15 +212,18 @@ impl SecretReplacement {
     /// Returns the custom key stores that still have the exposed credential.
     pub fn exposed_key_stores<'a>(
         &'a self,
-        state: &'a State,
+        state: &'a SecretsPart,
     ) -> impl Iterator<Item = &'a Arc<KeyStore>> {
         state.key_stores().filter(move |store| !self.protects(state, &store.credential))
     }
 
     /// Returns the keys whose current material is exposed. That of a key in a custom key store is
     /// useless without the store.
-    pub fn exposed_keys<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Arc<Key>> {
-        state.keys.by_id().values().filter(move |key| {
+    pub fn exposed_keys<'a>(
+        &'a self,
+        state: &'a SecretsPart,
+    ) -> impl Iterator<Item = &'a Arc<Key>> {
+        state.by_id().values().filter(move |key| {
             key.store.is_none()
                 && !key.materials.is_empty()
                 && self.is_exposed(key.current_material().introduced)
@@ -230,25 +231,24 @@ impl SecretReplacement {
     }
 }
 
-impl State {
+impl SecretsPart {
     /// Returns the replacement of secrets that is not complete.
     #[must_use]
     pub fn open_replacement(&self) -> Option<&Arc<SecretReplacement>> {
-        self.secrets.replacement.as_ref().filter(|row| row.completed.is_none())
+        self.replacement.as_ref().filter(|row| row.completed.is_none())
     }
 
     /// Returns whether a secret is sealed under a domain key that an operator has declared exposed.
     #[must_use]
     pub fn is_exposed(&self, secret: &SealedToken) -> bool {
         let is_known = secret.domain_key_id().is_some_and(|id| self.domain_keys.contains_key(&id));
-        is_known && self.secrets.replacement.as_ref().is_some_and(|row| !row.protects(self, secret))
+        is_known && self.replacement.as_ref().is_some_and(|row| !row.protects(self, secret))
     }
 
     /// Returns whether a replacement has removed the recovery key with this public part.
     #[must_use]
     pub fn is_exposed_recovery_key(&self, public_key: &[u8]) -> bool {
-        let mut exposed =
-            self.secrets.replacement.iter().flat_map(|row| &row.exposed_recovery_keys);
+        let mut exposed = self.replacement.iter().flat_map(|row| &row.exposed_recovery_keys);
         exposed.any(|known| known == public_key)
     }
 }

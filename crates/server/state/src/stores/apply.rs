@@ -14,6 +14,7 @@ use crate::codec;
 use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome, Reply};
 use crate::store::Table;
+use crate::stores::StoresPart;
 use crate::tx::Tx;
 
 /// Returns the URI of a proxy, in a form in which equal ones are equal.
@@ -29,7 +30,17 @@ fn replace(field: &mut String, new: Option<&String>) {
     }
 }
 
-impl Tx<'_> {
+impl StoresPart {
+    pub(crate) fn own_store(
+        &self,
+        account: AccountId,
+        id: CustomKeyStoreId,
+    ) -> Result<KeyStore, KmsError> {
+        self.own_key_store(account, &id.to_string()).map(|store| KeyStore::clone(store))
+    }
+}
+
+impl Tx<'_, StoresPart> {
     pub(crate) fn create_key_store(
         &mut self,
         id: CustomKeyStoreId,
@@ -80,7 +91,7 @@ impl Tx<'_> {
         Ok(Reply::KeyStore(id))
     }
 
-    /// `deletions` is [`crate::State::deletion_count`].
+    /// `deletions` is [`crate::KeysPart::deletion_count`].
     pub(crate) fn update_key_store(
         &mut self,
         old: &KeyStore,
@@ -234,14 +245,6 @@ impl Tx<'_> {
             self.put_pending_key(PendingKey { cluster, task, ..PendingKey::clone(&row) });
         }
         Ok(())
-    }
-
-    pub(crate) fn own_store(
-        &self,
-        account: AccountId,
-        id: CustomKeyStoreId,
-    ) -> Result<KeyStore, KmsError> {
-        self.state.own_key_store(account, &id.to_string()).map(|store| KeyStore::clone(store))
     }
 
     pub(crate) fn put_key_store(&mut self, store: KeyStore) {

@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::rows::{HsmRegistration, StoreBackend, StoredKey};
 use crate::identities::document::BoundPolicy;
 use crate::ids::Fingerprint;
-use crate::state::State;
+use crate::stores::StoresPart;
 
 /// A change of a registered token, a store, or a key in a store.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -231,7 +231,7 @@ impl KeyStoreCommand {
     }
 
     /// Removes a credential that `state` does not have. `state` must include the command.
-    pub(crate) fn scrub_credential(&mut self, state: &State) -> bool {
+    pub(crate) fn scrub_credential(&mut self, state: &StoresPart) -> bool {
         match self {
             Self::Create { store, credential, .. }
             | Self::Update {

@@ -6,6 +6,7 @@ use keyward_model::{ConnectionErrorCode, ConnectionState, CustomKeyStoreId, Node
 use super::command::LoginOutcome;
 use super::rows::{KeyStore, LoginClaim, PinStatus};
 use crate::outcome::{ClaimResult, DONE, Outcome, Reply};
+use crate::stores::StoresPart;
 use crate::tx::Tx;
 
 /// The longest claim, in milliseconds.
@@ -31,7 +32,7 @@ impl KeyStore {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, StoresPart> {
     pub(crate) fn connect(&mut self, mut store: KeyStore) -> Outcome {
         if store.is_active() {
             return DONE;

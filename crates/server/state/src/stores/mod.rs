@@ -14,15 +14,19 @@ use std::sync::Arc;
 use keyward_model::{CustomKeyStoreId, KeyId};
 use rpds::RedBlackTreeMapSync as Map;
 
-use self::rows::{HsmRegistration, KeyStore, PendingKey};
+pub use self::command::{HsmChange, KeyStoreCommand, LoginOutcome, NewStoredKey, StoreChange};
+pub use self::rows::{
+    HsmRegistration, KeyStore, LoginClaim, PendingKey, PinStatus, StoreBackend, StoredKey,
+    TokenTask,
+};
 use crate::invariants::Found;
 use crate::load::load_table;
-use crate::state::State;
 use crate::store::{Store, Table};
 
-/// The part's rows and indexes.
+/// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
-pub(crate) struct StoresPart {
+pub struct StoresPart {
+    pub(crate) earlier: crate::certificates::CertificatesPart,
     hsms: Map<String, Arc<HsmRegistration>>,
     by_id: Map<CustomKeyStoreId, Arc<KeyStore>>,
     /// By cluster id. No inner map is empty.
@@ -32,11 +36,11 @@ pub(crate) struct StoresPart {
     credential_deletion: u64,
 }
 
-pub(crate) fn load(state: &mut State, store: &dyn Store) -> io::Result<()> {
+pub(crate) fn load(state: &mut StoresPart, store: &dyn Store) -> io::Result<()> {
     load_table(store, Table::KeyStores, |row| state.index_store_row(row))
 }
 
-pub(crate) fn check(state: &State, found: &mut Found) {
+pub(crate) fn check(state: &StoresPart, found: &mut Found) {
     for store in state.key_stores() {
         found.unless(
             state.can_open(&store.credential),

@@ -7,18 +7,30 @@ use keyward_model::KeyId;
 
 use super::rows::{PendingKey, StoreRow, TokenTask};
 use crate::outcome::{DONE, Outcome};
+use crate::stores::StoresPart;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl StoresPart {
+    pub(crate) fn pending(
+        &self,
+        cluster: &str,
+        key: KeyId,
+        task: TokenTask,
+    ) -> Option<Arc<PendingKey>> {
+        self.pending_key(cluster, key).filter(|row| row.task == task).cloned()
+    }
+}
+
+impl Tx<'_, StoresPart> {
     pub(crate) fn abandon_key(&mut self, cluster: &str, key: KeyId) -> Outcome {
-        if let Some(intent) = self.pending(cluster, key, TokenTask::Generate) {
+        if let Some(intent) = self.state.pending(cluster, key, TokenTask::Generate) {
             self.add_pending_key(cluster, key, intent.account, TokenTask::Destroy);
         }
         DONE
     }
 
     pub(crate) fn forget_destroyed_key(&mut self, cluster: &str, key: KeyId) -> Outcome {
-        if let Some(row) = self.pending(cluster, key, TokenTask::Destroy) {
+        if let Some(row) = self.state.pending(cluster, key, TokenTask::Destroy) {
             self.remove_store_row(&StoreRow::Pending(row));
         }
         DONE
@@ -36,15 +48,6 @@ impl Tx<'_> {
     pub(super) fn intents(&self, cluster: &str) -> Vec<Arc<PendingKey>> {
         let rows = self.state.pending_keys(cluster);
         rows.filter(|row| row.task == TokenTask::Generate).cloned().collect()
-    }
-
-    pub(crate) fn pending(
-        &self,
-        cluster: &str,
-        key: KeyId,
-        task: TokenTask,
-    ) -> Option<Arc<PendingKey>> {
-        self.state.pending_key(cluster, key).filter(|row| row.task == task).cloned()
     }
 
     pub(crate) fn add_pending_key(

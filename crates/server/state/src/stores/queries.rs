@@ -6,11 +6,10 @@ use keyward_model::{AccountId, CustomKeyStoreId, ErrorCode, KeyId, KmsError};
 
 use super::StoresPart;
 use super::rows::{HsmRegistration, KeyStore, PendingKey, StoreRow, StoredKey};
-use crate::state::State;
 
 impl StoresPart {
     /// Counts a new key.
-    pub(crate) fn add_key(&mut self, key: KeyId, stored: &StoredKey) {
+    pub(crate) fn add_stored_key(&mut self, key: KeyId, stored: &StoredKey) {
         let count = self.key_counts.get(&stored.store).copied().unwrap_or(0);
         self.key_counts.insert_mut(stored.store, count + 1);
         if let Some(external) = &stored.external_key {
@@ -18,7 +17,7 @@ impl StoresPart {
         }
     }
 
-    pub(crate) fn remove_key(&mut self, stored: &StoredKey) {
+    pub(crate) fn remove_stored_key(&mut self, stored: &StoredKey) {
         match self.key_counts.get_mut(&stored.store) {
             Some(count @ 2..) => *count -= 1,
             _ => drop(self.key_counts.remove_mut(&stored.store)),
@@ -29,16 +28,16 @@ impl StoresPart {
     }
 }
 
-impl State {
+impl StoresPart {
     /// Returns the store with that id.
     #[must_use]
     pub fn key_store(&self, id: &CustomKeyStoreId) -> Option<&Arc<KeyStore>> {
-        self.stores.by_id.get(id)
+        self.by_id.get(id)
     }
 
     /// Returns all stores, by id.
     pub fn key_stores(&self) -> impl Iterator<Item = &Arc<KeyStore>> {
-        self.stores.by_id.values()
+        self.by_id.values()
     }
 
     /// Returns the stores of an account, by id.
@@ -66,24 +65,24 @@ impl State {
     /// Returns the number of KMS keys in a store.
     #[must_use]
     pub fn keys_in_store(&self, id: &CustomKeyStoreId) -> u32 {
-        self.stores.key_counts.get(id).copied().unwrap_or(0)
+        self.key_counts.get(id).copied().unwrap_or(0)
     }
 
     /// Returns the KMS key that uses an external key.
     #[must_use]
     pub fn key_with_external_id(&self, store: CustomKeyStoreId, external: &str) -> Option<KeyId> {
-        self.stores.external_keys.get(&(store, external.to_owned())).copied()
+        self.external_keys.get(&(store, external.to_owned())).copied()
     }
 
     /// Returns the token with that cluster id.
     #[must_use]
     pub fn hsm(&self, cluster: &str) -> Option<&Arc<HsmRegistration>> {
-        self.stores.hsms.get(cluster)
+        self.hsms.get(cluster)
     }
 
     /// Returns all registered tokens, by cluster id.
     pub fn hsms(&self) -> impl Iterator<Item = &Arc<HsmRegistration>> {
-        self.stores.hsms.values()
+        self.hsms.values()
     }
 
     /// Returns the keys that are being generated in a token, or wait to be destroyed there.
@@ -91,57 +90,55 @@ impl State {
         &'a self,
         cluster: &str,
     ) -> impl Iterator<Item = &'a Arc<PendingKey>> + use<'a> {
-        self.stores.pending.get(cluster).into_iter().flat_map(|rows| rows.values())
+        self.pending.get(cluster).into_iter().flat_map(|rows| rows.values())
     }
 
     /// Returns one of [`Self::pending_keys`].
     #[must_use]
     pub fn pending_key(&self, cluster: &str, key: KeyId) -> Option<&Arc<PendingKey>> {
-        self.stores.pending.get(cluster)?.get(&key)
+        self.pending.get(cluster)?.get(&key)
     }
 
     /// Returns the number of the last deletion of a store's credential ([`Self::deletion_count`]).
     #[must_use]
     pub fn last_credential_deletion(&self) -> u64 {
-        self.stores.credential_deletion
+        self.credential_deletion
     }
 
     /// Inserts or replaces a row.
     pub(super) fn index_store_row(&mut self, row: StoreRow) {
-        let all = &mut self.stores;
         match row {
-            StoreRow::Hsm(hsm) => all.hsms.insert_mut(hsm.cluster.clone(), hsm),
+            StoreRow::Hsm(hsm) => self.hsms.insert_mut(hsm.cluster.clone(), hsm),
             StoreRow::Store(store) => {
-                self.budgets.footprint.put(all.by_id.get(&store.id), &store);
-                all.by_id.insert_mut(store.id, store);
+                self.earlier.footprint.put(self.by_id.get(&store.id), &store);
+                self.by_id.insert_mut(store.id, store);
             }
             StoreRow::Pending(row) => {
-                let mut rows = all.pending.get(&row.cluster).cloned().unwrap_or_default();
-                self.budgets.footprint.put(rows.get(&row.key), &row);
+                let mut rows = self.pending.get(&row.cluster).cloned().unwrap_or_default();
+                self.earlier.footprint.put(rows.get(&row.key), &row);
                 rows.insert_mut(row.key, Arc::clone(&row));
-                all.pending.insert_mut(row.cluster.clone(), rows);
+                self.pending.insert_mut(row.cluster.clone(), rows);
             }
-            StoreRow::CredentialDeletion(number) => all.credential_deletion = number,
+            StoreRow::CredentialDeletion(number) => self.credential_deletion = number,
         }
     }
 
     /// Removes a row that the state has.
     pub(super) fn unindex_store_row(&mut self, row: &StoreRow) {
-        let all = &mut self.stores;
         match row {
-            StoreRow::Hsm(hsm) => drop(all.hsms.remove_mut(&hsm.cluster)),
+            StoreRow::Hsm(hsm) => drop(self.hsms.remove_mut(&hsm.cluster)),
             StoreRow::Store(store) => {
-                self.budgets.footprint.remove(&**store);
-                all.by_id.remove_mut(&store.id);
+                self.earlier.footprint.remove(&**store);
+                self.by_id.remove_mut(&store.id);
             }
             StoreRow::Pending(row) => {
-                self.budgets.footprint.remove(&**row);
-                match all.pending.get_mut(&row.cluster) {
+                self.earlier.footprint.remove(&**row);
+                match self.pending.get_mut(&row.cluster) {
                     Some(rows) if rows.size() > 1 => drop(rows.remove_mut(&row.key)),
-                    _ => drop(all.pending.remove_mut(&row.cluster)),
+                    _ => drop(self.pending.remove_mut(&row.cluster)),
                 }
             }
-            StoreRow::CredentialDeletion(_) => all.credential_deletion = 0,
+            StoreRow::CredentialDeletion(_) => self.credential_deletion = 0,
         }
     }
 }

@@ -7,6 +7,7 @@ use keyward_model::{ConnectionErrorCode, ErrorCode, KmsError};
 use super::command::HsmChange;
 use super::rows::{HsmRegistration, KeyStore, PinStatus, StoreRow};
 use crate::outcome::{DONE, Outcome};
+use crate::stores::StoresPart;
 use crate::tx::Tx;
 
 const HSMS_MAX: usize = 100;
@@ -52,7 +53,7 @@ fn in_use(store: &KeyStore, cluster: &str, fix: &str) -> KmsError {
     )
 }
 
-impl Tx<'_> {
+impl Tx<'_, StoresPart> {
     pub(crate) fn register_hsm(&mut self, hsm: &HsmRegistration) -> Outcome {
         check_cluster_id(&hsm.cluster)?;
         if self.state.hsm(&hsm.cluster).is_some() {

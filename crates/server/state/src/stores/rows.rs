@@ -147,7 +147,7 @@ pub(crate) enum StoreRow {
     Hsm(#[serde(with = "codec::Requires::<9>")] Arc<HsmRegistration>),
     Store(#[serde(with = "codec::Requires::<9>")] Arc<KeyStore>),
     Pending(#[serde(with = "codec::Requires::<9>")] Arc<PendingKey>),
-    /// The number of the last deletion of a credential ([`crate::State::deletion_count`]).
+    /// The number of the last deletion of a credential ([`crate::KeysPart::deletion_count`]).
     CredentialDeletion(#[serde(with = "codec::Requires::<9>")] u64),
 }
 

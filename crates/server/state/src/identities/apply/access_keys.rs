@@ -12,6 +12,7 @@ use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, RegionVersion
 use keyward_sealed::SealedToken;
 
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::identities::access_key::{AccessKeyReplication, AccessKeyUpdate};
 use crate::identities::holders::Holders;
 use crate::identities::rows::AccessKey;
@@ -54,7 +55,7 @@ fn new_access_key(from_id: &HomeId, update: &AccessKeyUpdate) -> Option<AccessKe
     })
 }
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     fn known_access_key(&self, id: &str) -> Result<AccessKey, KmsError> {
         self.state.access_key(id).map(|key| AccessKey::clone(key)).ok_or_else(|| {
             let message = format!("access key {id} does not exist in this Region");
@@ -86,7 +87,7 @@ impl Tx<'_> {
         obtained_by: &Holders,
         ends_with: Option<&String>,
     ) -> Outcome {
-        let kinds = self.known_principal(arn)?.kinds;
+        let kinds = self.state.known_principal(arn)?.kinds;
         if kinds.backup {
             return Err(KmsError::validation(format!(
                 "{arn} is a backup identity, which uses certificates only: create the access key \
@@ -113,8 +114,7 @@ impl Tx<'_> {
             ));
         }
         self.insert_access_key(id, arn, secret, replicated, None, obtained_by)?;
-        if let Some(key) = self.state.identities.access_keys.get(id).filter(|_| ends_with.is_some())
-        {
+        if let Some(key) = self.state.access_keys.get(id).filter(|_| ends_with.is_some()) {
             self.put_access_key(AccessKey {
                 ends_with: ends_with.cloned(),
                 ..AccessKey::clone(key)
@@ -125,7 +125,7 @@ impl Tx<'_> {
 
     /// Removes the access keys whose break-glass session was removed.
     pub(in crate::identities) fn remove_ended_access_keys(&mut self) {
-        let all = &self.state.identities.access_keys;
+        let all = &self.state.access_keys;
         let has_ended =
             |key: &&Arc<AccessKey>| key.ends_with.as_ref().is_some_and(|id| !all.contains_key(id));
         let lasting = all.values().take_while(|key| key.session.is_none());
@@ -136,7 +136,7 @@ impl Tx<'_> {
 
     pub(crate) fn create_session(&mut self, new: &NewSession) -> Outcome {
         let NewSession { id, secret, replicated, session, obtained_by } = new;
-        self.check_made_at(session.issued)?;
+        self.state.check_made_at(session.issued)?;
         if codec::encode(session).len() > SESSION_BYTES_MAX {
             return Err(KmsError::validation(format!(
                 "the session's policies and tags take more than {SESSION_BYTES_MAX} bytes: shorten them"
@@ -158,8 +158,7 @@ impl Tx<'_> {
     }
 
     fn check_session_counts(&self, session: &Session) -> Result<(), KmsError> {
-        let count =
-            |scope: &str| self.state.identities.sessions.count(self.state.region_id(), scope);
+        let count = |scope: &str| self.state.sessions.count(self.state.region_id(), scope);
         let is_full = session.scopes().iter().any(|(scope, max)| count(scope) >= *max);
         if is_full && session.kind != SessionKind::BreakGlass {
             return Err(KmsError::limit_exceeded(format!(
@@ -185,28 +184,24 @@ impl Tx<'_> {
 
     pub(crate) fn remove_expired_sessions(&mut self) {
         let now = self.state.clock.settled(self.date());
-        let ids = self.state.identities.sessions.expiries.keys().take(SESSIONS_REMOVED_AT_ONCE);
+        let ids = self.state.sessions.expiries.keys().take(SESSIONS_REMOVED_AT_ONCE);
         let expired = ids.take_while(|(expires, _)| expires.0 < now.0 - EXPIRED_SESSION_KEPT_MS);
         self.remove_sessions(
-            expired
-                .filter_map(|(_, id)| self.state.identities.access_keys.get(id).cloned())
-                .collect(),
+            expired.filter_map(|(_, id)| self.state.access_keys.get(id).cloned()).collect(),
         );
     }
 
     /// Removes the sessions of a principal that was disabled. They have ended, and must not count
     /// against the limits any more.
     pub(super) fn remove_sessions_of(&mut self, home: HomeId, arn: &PrincipalArn) {
-        let sessions = &self.state.identities.sessions;
+        let sessions = &self.state.sessions;
         if arn.kind() == EntityKind::Service
             || [home, self.state.region_id()]
                 .iter()
                 .any(|issuer| sessions.count(*issuer, arn.as_str()) > 0)
         {
-            let keys = sessions
-                .expiries
-                .keys()
-                .filter_map(|(_, id)| self.state.identities.access_keys.get(id));
+            let keys =
+                sessions.expiries.keys().filter_map(|(_, id)| self.state.access_keys.get(id));
             let is_own = |session: &Arc<Session>| {
                 (session.creator().home, &session.creator().arn) == (home, arn)
             };
@@ -233,7 +228,7 @@ impl Tx<'_> {
         session: Option<Arc<Session>>,
         obtained_by: &Holders,
     ) -> Outcome {
-        if self.state.identities.access_keys.contains_key(id) {
+        if self.state.access_keys.contains_key(id) {
             return Err(KmsError::new(
                 ErrorCode::AlreadyExistsException,
                 format!("access key {id} already exists"),
@@ -314,8 +309,7 @@ impl Tx<'_> {
     /// the principal or the home Region of a known access key.
     pub(crate) fn merge_access_key(&mut self, from_id: &HomeId, update: &AccessKeyUpdate) {
         let received = &update.view.replication;
-        let known =
-            self.state.identities.access_keys.get(&update.view.id).map(|key| AccessKey::clone(key));
+        let known = self.state.access_keys.get(&update.view.id).map(|key| AccessKey::clone(key));
         let Some(mut key) = known.clone().or_else(|| new_access_key(from_id, update)) else {
             return;
         };

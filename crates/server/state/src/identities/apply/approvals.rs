@@ -8,10 +8,9 @@ use keyward_model::limits::{
 use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, RegionVersion, Timestamp};
 
 use crate::codec;
-use crate::identities::META_APPROVAL_RULE;
 use crate::identities::approval::{Approval, ApprovalRule, ApproverProof};
+use crate::identities::{IdentitiesPart, META_APPROVAL_RULE};
 use crate::outcome::{ApprovalStatus, DONE, Outcome, Reply, VoidCause};
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -19,27 +18,23 @@ pub(crate) fn invalid_state(message: String) -> Outcome {
     Err(KmsError::new(ErrorCode::KMSInvalidStateException, message))
 }
 
-pub(crate) fn has_same_policies(states: [&State; 2], request: &Approval) -> bool {
+pub(crate) fn has_same_policies(states: [&IdentitiesPart; 2], request: &Approval) -> bool {
     let [seen, now] = states.map(|state| state.policy_changes(&request.asked()));
     seen.len() == now.len() && seen.iter().zip(&now).all(|(a, b)| a.has_texts_of(b))
 }
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     fn put_approval(&mut self, approval: Approval) {
         self.batch.put(Table::Approvals, approval.id.as_bytes(), codec::encode(&approval));
-        self.state
-            .budgets
-            .footprint
-            .put(self.state.identities.approvals.get(&approval.id), &approval);
-        Arc::make_mut(&mut self.state.identities.approvals)
-            .insert(approval.id.clone(), Arc::new(approval));
+        self.state.earlier.footprint.put(self.state.approvals.get(&approval.id), &approval);
+        Arc::make_mut(&mut self.state.approvals).insert(approval.id.clone(), Arc::new(approval));
     }
 
     pub(crate) fn remove_approvals(&mut self, matches: impl Fn(&Approval) -> bool) {
-        for (id, approval) in Arc::make_mut(&mut self.state.identities.approvals)
-            .extract_if(.., |_, one| matches(one))
+        for (id, approval) in
+            Arc::make_mut(&mut self.state.approvals).extract_if(.., |_, one| matches(one))
         {
-            self.state.budgets.footprint.remove(&*approval);
+            self.state.earlier.footprint.remove(&*approval);
             self.batch.delete(Table::Approvals, id);
         }
     }
@@ -63,7 +58,7 @@ impl Tx<'_> {
             return self.remove_approvals(|_| true);
         };
         let latest = Timestamp(self.date().0 + seconds * 1000);
-        for one in Arc::clone(&self.state.identities.approvals).values() {
+        for one in Arc::clone(&self.state.approvals).values() {
             let status =
                 if one.status.is_live() { ApprovalStatus::Void(cause) } else { one.status.clone() };
             let expires = one.expires.min(latest);
@@ -72,7 +67,7 @@ impl Tx<'_> {
     }
 
     pub(crate) fn void_approvals(&mut self, cause: VoidCause, matches: impl Fn(&Approval) -> bool) {
-        let (all, now) = (Arc::clone(&self.state.identities.approvals), self.date());
+        let (all, now) = (Arc::clone(&self.state.approvals), self.date());
         let is_open = |one: &Approval| one.status.is_live() && now < one.expires;
         for one in all.values().filter(|one| is_open(one) && matches(one)) {
             self.put_approval(Approval {
@@ -105,7 +100,7 @@ impl Tx<'_> {
         &mut self,
         change: impl FnOnce(&mut Self) -> Outcome,
     ) -> Outcome {
-        if self.state.identities.approvals.is_empty()
+        if self.state.approvals.is_empty()
             || !(RegionVersion::IAM_REVIEWS..RegionVersion::VOID_REQUESTS)
                 .contains(&self.state.version())
         {
@@ -126,12 +121,12 @@ impl Tx<'_> {
     /// A call with an id keeps it until its change is made. Stores `new` if the call has no approval
     /// yet.
     pub(crate) fn use_approval(&mut self, new: &Approval) -> Outcome {
-        if let Some(rule) = &self.state.identities.approval_rule {
-            self.check_made_at(Timestamp(
+        if let Some(rule) = &self.state.approval_rule {
+            self.state.check_made_at(Timestamp(
                 new.expires.0.saturating_sub(i64::from(rule.valid_seconds) * 1000),
             ))?;
         }
-        let (now, approvals) = (self.date(), Arc::clone(&self.state.identities.approvals));
+        let (now, approvals) = (self.date(), Arc::clone(&self.state.approvals));
         // Before Region version 5, disabling an approver does not remove their approvals.
         let is_open = |one: &&Arc<Approval>| {
             now < one.expires
@@ -189,7 +184,7 @@ impl Tx<'_> {
         approved: bool,
         proof: &ApproverProof,
     ) -> Outcome {
-        let known = self.state.identities.approvals.get(id);
+        let known = self.state.approvals.get(id);
         let known = known.filter(|one| self.date() < one.expires && one.used_by.is_none());
         let known = known.ok_or_else(|| {
             KmsError::not_found(format!("approval {id} was used, or has expired"))
@@ -233,7 +228,7 @@ impl Tx<'_> {
         let is_open = |one: &Approval| {
             one.status == ApprovalStatus::Pending && (one.reason.is_empty() || one.reason == reason)
         };
-        let Some(known) = self.state.identities.approvals.get(id).filter(|one| is_open(one)) else {
+        let Some(known) = self.state.approvals.get(id).filter(|one| is_open(one)) else {
             return invalid_state(format!("request {id} is decided, or has a reason already"));
         };
         self.put_approval(Approval { reason: reason.to_owned(), ..Approval::clone(known) });
@@ -242,14 +237,14 @@ impl Tx<'_> {
 
     pub(crate) fn put_approval_rule(&mut self, rule: Option<&ApprovalRule>) {
         self.batch.put(Table::Meta, META_APPROVAL_RULE, codec::encode(&rule));
-        self.state.identities.approval_rule = rule.cloned().map(Arc::new);
+        self.state.approval_rule = rule.cloned().map(Arc::new);
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Puts a removed approval back into a copy of the state, for [`Self::with_removed_row`].
     pub(crate) fn recall_approval(&mut self, approval: &Arc<Approval>) {
-        let approvals = Arc::make_mut(&mut self.identities.approvals);
+        let approvals = Arc::make_mut(&mut self.approvals);
         approvals.entry(approval.id.clone()).or_insert_with(|| Arc::clone(approval));
     }
 }

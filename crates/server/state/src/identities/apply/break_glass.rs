@@ -6,6 +6,7 @@ use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError};
 
 use super::approvals::invalid_state;
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::identities::break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Openers,
 };
@@ -19,14 +20,14 @@ use crate::tx::Tx;
 /// Maximum number of changes that an opening lists. It only counts further ones.
 const LISTED_CHANGES_MAX: usize = 500;
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     pub(crate) fn put_break_glass(&mut self, account: AccountId, seal: BreakGlass) {
         self.batch.put(
             Table::BreakGlass,
             codec::row_key(&account),
             codec::encode(&(account, &seal)),
         );
-        Arc::make_mut(&mut self.state.identities.break_glass).insert(account, seal);
+        Arc::make_mut(&mut self.state.break_glass).insert(account, seal);
     }
 
     pub(crate) fn seal_break_glass(
@@ -36,7 +37,7 @@ impl Tx<'_> {
         seconds: u32,
         openers: &Openers,
     ) -> Outcome {
-        match self.state.identities.break_glass.get(&account) {
+        match self.state.break_glass.get(&account) {
             Some(seal) if seal.open(self.state, self.date()).is_some() => {
                 return invalid_state(format!(
                     "break-glass of account {account} is open: run `keyward break-glass close` first"
@@ -61,7 +62,7 @@ impl Tx<'_> {
     }
 
     fn unused_seal(&self, account: AccountId, hash: &[u8; 32]) -> Result<BreakGlass, KmsError> {
-        let seal = self.state.identities.break_glass.get(&account).cloned();
+        let seal = self.state.break_glass.get(&account).cloned();
         seal.filter(|seal| seal.secret_hash == *hash && seal.opening.is_none()).ok_or_else(|| {
             KmsError::new(
                 ErrorCode::KMSInvalidStateException,
@@ -91,7 +92,7 @@ impl Tx<'_> {
         session: &str,
         change: &BreakGlassChange,
     ) -> Outcome {
-        let found = self.state.identities.break_glass.iter().find_map(|(account, seal)| {
+        let found = self.state.break_glass.iter().find_map(|(account, seal)| {
             let opening =
                 seal.open(self.state, self.date()).filter(|one| one.access_key == session)?;
             Some((*account, seal.clone(), opening.clone()))

@@ -7,11 +7,11 @@ use keyward_model::{RegionVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::identities::entity::Entity;
 use crate::identities::rows::{AccessKey, Principal};
 use crate::identities::session::EXPIRED_SESSION_KEPT_MS;
 use crate::ids::HomeId;
-use crate::state::State;
 use crate::store::Table;
 use crate::tx::Tx;
 
@@ -30,7 +30,7 @@ pub enum EndedRow {
 
 /// Decides which rows can be removed.
 struct Rules<'a> {
-    state: &'a State,
+    state: &'a IdentitiesPart,
     now: Timestamp,
     /// The index up to which every linked Region has applied this Region's feed.
     delivered: u64,
@@ -87,40 +87,35 @@ impl<'a> Rules<'a> {
     }
 }
 
-impl State {
+impl IdentitiesPart {
     /// Returns the rows that can be removed at `now`. Every linked Region has applied this Region's
     /// feed up to the index `delivered`. This reads all access keys and entities.
     pub fn ended_rows(&self, now: Timestamp, delivered: u64) -> impl Iterator<Item = EndedRow> {
         let rules = move || Rules { state: self, now, delivered };
-        let keys = self
-            .identities
-            .access_keys
-            .values()
-            .filter(move |key| rules().has_access_key_ended(key));
-        let entities =
-            self.identities.entities.values().flat_map(|entities| entities.rows.values());
+        let keys = self.access_keys.values().filter(move |key| rules().has_access_key_ended(key));
+        let entities = self.entities.values().flat_map(|entities| entities.rows.values());
         let entities = entities.filter(move |entity| rules().has_entity_ended(entity));
         keys.map(|key| EndedRow::AccessKey(key.id.clone()))
             .chain(entities.map(|entity| EndedRow::Entity(entity.home, entity.arn.clone())))
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     fn remove_name(&mut self, entity: &Entity, principal: Option<Principal>) -> Option<Principal> {
         self.batch.delete(Table::Entities, codec::row_key(&(entity.home, &entity.arn)));
         self.state.remove_entity(&entity.home, &entity.arn);
         let principal = principal?;
         let state = &mut *self.state;
-        state.links.remove_from_feed(principal.feed_index);
-        state.budgets.footprint.remove(&principal);
+        state.earlier.remove_from_feed(principal.feed_index);
+        state.earlier.footprint.remove(&principal);
         if entity.home == state.region_id() {
             self.batch.delete(Table::Principals, principal.arn.as_str());
-            state.identities.principals.remove(principal.arn.as_str());
+            state.principals.remove(principal.arn.as_str());
             Some(principal)
         } else {
             let slot = (principal.arn, entity.home);
             self.batch.delete(Table::ForeignPrincipals, codec::row_key(&slot));
-            state.identities.foreign.remove_mut(&slot);
+            state.foreign.remove_mut(&slot);
             state.release_foreign_entries(entity.home, 1 + principal.certificates.len());
             None
         }
@@ -131,7 +126,7 @@ impl Tx<'_> {
         let rules = Rules { state: self.state, now: self.date(), delivered };
         match row {
             EndedRow::AccessKey(id) => {
-                let key = rules.state.identities.access_keys.get(id);
+                let key = rules.state.access_keys.get(id);
                 if let Some(key) = key.filter(|key| rules.has_access_key_ended(key)).cloned() {
                     self.remove_access_key(&key);
                 }

@@ -12,6 +12,7 @@ use keyward_model::{EntityKind, ErrorCode, KmsError, RegionVersion, Timestamp};
 use keyward_policy::{PrincipalName, eq_ignore_case};
 
 use crate::codec;
+use crate::identities::IdentitiesPart;
 use crate::identities::built_in::BUILT_IN_PREFIX;
 use crate::identities::document::Document;
 use crate::identities::entity::{Entity, EntityChange, REGION_ENTITY_BYTES_MAX};
@@ -122,7 +123,7 @@ impl Entity {
     }
 }
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     pub(crate) fn create_entity(&mut self, entity: &Entity) -> Outcome {
         let Entity { kind, account, .. } = *entity;
         if self.state.has_namesake(entity) {
@@ -293,7 +294,7 @@ impl Tx<'_> {
     /// Returns the name and the value of a limit that keeps the entity from being stored. One account
     /// can use only a part of the Region's limits.
     fn exceeded_storage(&self, entity: &Entity) -> Option<(&'static str, usize)> {
-        let all = self.state.identities.entities.get(&entity.home)?;
+        let all = self.state.entities.get(&entity.home)?;
         let (rows, bytes) = all.accounts.get(&entity.account).copied().unwrap_or_default();
         let (old, size) = (all.rows.get(&entity.arn), entity.bytes());
         let grows = old.is_none_or(|old| old.bytes() < size);
@@ -357,7 +358,8 @@ mod tests {
         let (state, batch) = (&mut State::default(), &mut Batch::default());
         let mut user = Entity::new(EntityKind::User, AccountId::NONE, String::new());
         user.boundary = Some(format!("{BUILT_IN_PREFIX}ReadOnlyAccess"));
-        let error = Tx { state, batch, now: Timestamp(0) }.publish_entity(user).unwrap_err();
+        let error =
+            Tx::<IdentitiesPart>::new(state, batch, Timestamp(0)).publish_entity(user).unwrap_err();
         assert_eq!(error.code, ErrorCode::NotFoundException);
     }
 }

@@ -15,6 +15,7 @@ use std::sync::Arc;
 use keyward_model::limits::CERTIFICATES_PER_PRINCIPAL_MAX;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, RegionVersion};
 
+use crate::identities::IdentitiesPart;
 use crate::identities::rows::{DisableCount, ForeignPrincipal, Principal};
 use crate::ids::{HistoryId, HomeId};
 use crate::outcome::{DONE, Outcome};
@@ -35,20 +36,9 @@ pub(crate) fn disable(counts: &mut BTreeMap<HistoryId, DisableCount>, history: H
     count.total = count.total.max(count.lifted).saturating_add(1);
 }
 
-impl Tx<'_> {
-    /// Like [`disable`]. The count also passes Region time in seconds, and so every count that this
-    /// Region may have sent before it returned to old disks without knowing.
-    pub(crate) fn count_disabling(&self, counts: &mut BTreeMap<HistoryId, DisableCount>) {
-        let history = self.state.history_id();
-        if self.state.version() >= RegionVersion::HISTORIES {
-            let total = &mut counts.entry(history).or_default().total;
-            *total = u64::try_from(self.now.0 / 1000).unwrap_or(0).max(*total);
-        }
-        disable(counts, history);
-    }
-
+impl IdentitiesPart {
     fn unknown_principal(&self, arn: &PrincipalArn) -> KmsError {
-        let foreign = self.state.foreign_principals_named(arn).next();
+        let foreign = self.foreign_principals_named(arn).next();
         KmsError::new(
             ErrorCode::NotFoundException,
             match foreign {
@@ -67,17 +57,29 @@ impl Tx<'_> {
 
     /// Returns a principal of this Region that can get credentials.
     pub(crate) fn known_principal(&self, arn: &PrincipalArn) -> Result<Principal, KmsError> {
-        if self.state.is_break_glass_role(arn) {
+        if self.is_break_glass_role(arn) {
             return Err(KmsError::validation(format!(
                 "only `keyward break-glass open` gives credentials of {arn}"
             )));
         }
         let known = self
-            .state
             .principal(arn)
-            .filter(|_| !self.state.is_deleted(&self.state.region_id(), arn))
+            .filter(|_| !self.is_deleted(&self.region_id(), arn))
             .map(|p| Principal::clone(p));
         known.ok_or_else(|| self.unknown_principal(arn))
+    }
+}
+
+impl Tx<'_, IdentitiesPart> {
+    /// Like [`disable`]. The count also passes Region time in seconds, and so every count that this
+    /// Region may have sent before it returned to old disks without knowing.
+    pub(crate) fn count_disabling(&self, counts: &mut BTreeMap<HistoryId, DisableCount>) {
+        let history = self.state.history_id();
+        if self.state.version() >= RegionVersion::HISTORIES {
+            let total = &mut counts.entry(history).or_default().total;
+            *total = u64::try_from(self.now.0 / 1000).unwrap_or(0).max(*total);
+        }
+        disable(counts, history);
     }
 
     /// Stores the principal, and adds it to this Region's feed: the list of changes that other
@@ -103,7 +105,7 @@ impl Tx<'_> {
             valid.any(|(serial, _)| row.certificates.get(serial).is_some_and(|one| one.revoked));
         if (revokes || row.is_disabled()) && self.state.version() >= RegionVersion::GUARDS {
             self.revoke_approvals(|by| *by == row.arn);
-            self.remove_invitations(|one| one.by == row.arn);
+            self.cluster().remove_invitations(|one| one.by == row.arn);
         }
     }
 
@@ -122,12 +124,11 @@ impl Tx<'_> {
         let own = self.state.principal(arn).cloned();
         let foreign: Vec<_> = self.state.foreign_principals_named(arn).cloned().collect();
         if own.is_none() && foreign.is_empty() {
-            return Err(self.unknown_principal(arn));
+            return Err(self.state.unknown_principal(arn));
         }
         if disabled && own.as_ref().is_some_and(|own| own.kinds.operator) {
             let has_other_operator = self
                 .state
-                .identities
                 .principals
                 .values()
                 .any(|p| p.arn != *arn && p.kinds.operator && !p.is_disabled());
@@ -198,7 +199,7 @@ impl Tx<'_> {
             }
         }
         if self.state.principal(arn).is_none() && foreign.is_empty() {
-            return Err(self.unknown_principal(arn));
+            return Err(self.state.unknown_principal(arn));
         }
         Err(KmsError::new(
             ErrorCode::NotFoundException,

@@ -5,12 +5,13 @@ use std::collections::BTreeSet;
 
 use keyward_model::Region;
 
+use crate::identities::IdentitiesPart;
 use crate::identities::rows::AccessKey;
 use crate::identities::signing_keys::{SIGNERS_MAX, SecretRenewal};
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, IdentitiesPart> {
     /// Returns the Regions that get signing keys of a new access key.
     pub(super) fn signers(&self) -> BTreeSet<Region> {
         let narrow = self.state.peer_regions().filter(|peer| peer.trust.is_some());
@@ -35,7 +36,7 @@ impl Tx<'_> {
     /// Stores what the Region `from` has sent for its own access keys. That is no change for other
     /// Regions, so it is not in the feed.
     pub(crate) fn renew_secrets(&mut self, from: &Region, renewals: &[SecretRenewal]) -> Outcome {
-        let home = self.linked_region(from)?.region_id;
+        let home = self.state.linked_region(from)?.region_id;
         for SecretRenewal { id, secret, signing_scopes } in renewals {
             let is_theirs = |key: &AccessKey| {
                 self.state.foreign_replication(key).is_some_and(|of| of.home_id == home)

@@ -6,11 +6,12 @@ use keyward_api::Operation;
 use keyward_model::limits::ALIASES_PER_KEY_MAX;
 use keyward_model::{AccountId, AliasName, ErrorCode, KeyId, KmsError, alias_arn};
 
+use crate::keys::KeysPart;
 use crate::keys::rows::{Alias, Key};
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, KeysPart> {
     fn alias_arn(&self, account: AccountId, name: &AliasName) -> String {
         match &self.state.region {
             Some(facts) => alias_arn(&facts.region, account, name),
@@ -24,11 +25,11 @@ impl Tx<'_> {
         account: AccountId,
         target: KeyId,
     ) -> Result<Arc<Key>, KmsError> {
-        let key = self.key_for(operation, target)?;
+        let key = self.state.key_for(operation, target)?;
         if key.account != account {
             return Err(KmsError::new(
                 ErrorCode::NotFoundException,
-                format!("Key '{}' does not exist", self.key_arn(&key)),
+                format!("Key '{}' does not exist", self.state.key_arn(&key)),
             ));
         }
         Ok(key)
@@ -41,7 +42,7 @@ impl Tx<'_> {
                 ErrorCode::LimitExceededException,
                 format!(
                     "{} has {ALIASES_PER_KEY_MAX} aliases, the most allowed",
-                    self.key_arn(key)
+                    self.state.key_arn(key)
                 ),
             ));
         }

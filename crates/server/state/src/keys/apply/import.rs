@@ -9,6 +9,7 @@ use keyward_sealed::SealedToken;
 
 use super::rotation::{check_on_demand_limit, check_symmetric};
 use crate::codec;
+use crate::keys::KeysPart;
 use crate::keys::import::{ImportOptions, ImportType, MaterialDeletion};
 use crate::keys::multi_region::MultiRegionKey;
 use crate::keys::rows::{Key, Material, RotationKind};
@@ -24,11 +25,30 @@ fn incorrect_material(message: String) -> KmsError {
     KmsError::new(ErrorCode::IncorrectKeyMaterialException, message)
 }
 
-impl Tx<'_> {
+impl KeysPart {
+    /// Moves a key into or out of the state PendingImport. Must run whenever its materials or
+    /// imports change.
+    pub(crate) fn update_import_state(&self, key: &mut Key) {
+        let staged = key.staged_material().map(|staged| staged.id);
+        for (id, import) in &mut key.imports {
+            import.required |= Some(*id) != staged;
+        }
+        key.state = match (key.state, key.needs_import()) {
+            (KeyState::Enabled | KeyState::Disabled | KeyState::Updating, true) => {
+                KeyState::PendingImport
+            }
+            (KeyState::PendingImport, false) if self.is_updating(&key.id) => KeyState::Updating,
+            (KeyState::PendingImport, false) => KeyState::Enabled,
+            (state, _) => state,
+        };
+    }
+}
+
+impl Tx<'_, KeysPart> {
     fn external_key_for(&self, operation: Operation, id: KeyId) -> Result<Key, KmsError> {
-        let key = self.key_for(operation, id)?;
+        let key = self.state.key_for(operation, id)?;
         if !key.key_type.origin.is_imported() {
-            return Err(key.wrong_origin(&self.key_arn(&key)));
+            return Err(key.wrong_origin(&self.state.key_arn(&key)));
         }
         Ok(Key::clone(&key))
     }
@@ -57,7 +77,7 @@ impl Tx<'_> {
             ImportType::Existing => {
                 return Err(incorrect_material(format!(
                     "{} never had this key material: import the same material as before",
-                    self.key_arn(&key)
+                    self.state.key_arn(&key)
                 )));
             }
         }
@@ -74,9 +94,9 @@ impl Tx<'_> {
         if key.materials.is_empty() {
             return Ok(());
         }
-        let arn = self.key_arn(key);
+        let arn = self.state.key_arn(key);
         check_symmetric(key, &arn)?;
-        self.check_primary(key)?;
+        self.state.check_primary(key)?;
         if key.material(&material).is_some() {
             return Err(incorrect_material(format!(
                 "{arn} already has key material {material}: import it as EXISTING_KEY_MATERIAL"
@@ -101,7 +121,7 @@ impl Tx<'_> {
         if key.material(&material).is_none() {
             return Err(KmsError::new(
                 ErrorCode::NotFoundException,
-                format!("{} has no key material {material}", self.key_arn(&key)),
+                format!("{} has no key material {material}", self.state.key_arn(&key)),
             ));
         }
         self.remove_import(key, material);
@@ -130,7 +150,7 @@ impl Tx<'_> {
     pub(crate) fn remove_import(&mut self, mut key: Key, material: KeyMaterialId) {
         let is_staged = key.staged_material().is_some_and(|staged| staged.id == material);
         self.delete_token(&mut key, material);
-        if is_staged && self.check_primary(&key).is_ok() {
+        if is_staged && self.state.check_primary(&key).is_ok() {
             self.drop_staged_material(&mut key, material);
         }
         self.put_external_key(key);
@@ -164,9 +184,9 @@ impl Tx<'_> {
         skipped_regions: &[Region],
     ) -> Outcome {
         let mut key = self.external_key_for(Operation::RotateKeyOnDemand, id)?;
-        let arn = self.key_arn(&key);
+        let arn = self.state.key_arn(&key);
         check_symmetric(&key, &arn)?;
-        self.check_primary(&key)?;
+        self.state.check_primary(&key)?;
         let staged = key.staged_material().map(|staged| staged.id).filter(|id| key.has_token(id));
         let staged = staged.ok_or_else(|| {
             invalid_state(format!("No available key material pending rotation for the key: {arn}."))
@@ -190,7 +210,7 @@ impl Tx<'_> {
         self.put_external_key(key);
         if self.state.version() >= RegionVersion::STORE_RECORDS {
             // A restore may drop material that is only staged, so the backup must know of the rotation.
-            self.await_backup_of(id, staged);
+            self.backups().await_backup_of(id, staged);
         }
         Ok(Reply::Introduced(staged))
     }
@@ -198,28 +218,11 @@ impl Tx<'_> {
     /// Stores a key whose imports have changed, and tells its other Regions.
     fn put_external_key(&mut self, mut key: Key) {
         let id = key.id;
-        self.update_import_state(&mut key);
+        self.state.update_import_state(&mut key);
         self.put_key(key);
         if let Some(row) = self.state.multi_region(&id) {
             self.publish_multi_region(MultiRegionKey::clone(row));
         }
-    }
-
-    /// Moves a key into or out of the state PendingImport. Must run whenever its materials or
-    /// imports change.
-    pub(crate) fn update_import_state(&self, key: &mut Key) {
-        let staged = key.staged_material().map(|staged| staged.id);
-        for (id, import) in &mut key.imports {
-            import.required |= Some(*id) != staged;
-        }
-        key.state = match (key.state, key.needs_import()) {
-            (KeyState::Enabled | KeyState::Disabled | KeyState::Updating, true) => {
-                KeyState::PendingImport
-            }
-            (KeyState::PendingImport, false) if self.is_updating(&key.id) => KeyState::Updating,
-            (KeyState::PendingImport, false) => KeyState::Enabled,
-            (state, _) => state,
-        };
     }
 
     pub(crate) fn put_material_deletion(&mut self, deletion: MaterialDeletion) {

@@ -12,14 +12,15 @@ use keyward_model::{
 use keyward_sealed::SealedToken;
 
 use crate::identities::document::BoundPolicy;
+use crate::keys::KeysPart;
 use crate::keys::rows::{Key, KeyUse, Material, Rotation, Tombstone};
 use crate::outcome::{DONE, Outcome};
 use crate::stores::rows::StoredKey;
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl KeysPart {
     pub(crate) fn key_arn(&self, key: &Key) -> String {
-        match &self.state.region {
+        match &self.region {
             Some(facts) => key_arn(&facts.region, key.account, key.id),
             None => key.id.to_string(),
         }
@@ -27,13 +28,21 @@ impl Tx<'_> {
 
     /// Returns the key if it exists and its state allows the operation.
     pub(crate) fn key_for(&self, operation: Operation, id: KeyId) -> Result<Arc<Key>, KmsError> {
-        let key = self.state.key(&id).ok_or_else(|| {
+        let key = self.key(&id).ok_or_else(|| {
             KmsError::new(ErrorCode::NotFoundException, format!("Key '{id}' does not exist"))
         })?;
         check_state(operation, key.state, &self.key_arn(key))?;
         Ok(Arc::clone(key))
     }
 
+    /// Returns the [`Key::deletion_days`] for a waiting period.
+    pub(crate) fn stored_days(&self, days: u32) -> u8 {
+        let is_stored = self.version() >= RegionVersion::RETIREMENT;
+        u8::try_from(days).ok().filter(|_| is_stored).unwrap_or(0)
+    }
+}
+
+impl Tx<'_, KeysPart> {
     /// Changes a key if its state allows the operation.
     pub(super) fn edit(
         &mut self,
@@ -41,7 +50,7 @@ impl Tx<'_> {
         id: KeyId,
         change: impl FnOnce(&mut Key),
     ) -> Outcome {
-        let mut key = Key::clone(&*self.key_for(operation, id)?);
+        let mut key = Key::clone(&*self.state.key_for(operation, id)?);
         change(&mut key);
         self.put_key(key);
         DONE
@@ -141,7 +150,7 @@ impl Tx<'_> {
     pub(crate) fn put_key_policy(&mut self, id: KeyId, policy: &Arc<BoundPolicy>) -> Outcome {
         let reply =
             self.edit(Operation::PutKeyPolicy, id, |key| key.policy = Some(Arc::clone(policy)))?;
-        self.end_policy_approvals(id);
+        self.identities().end_policy_approvals(id);
         Ok(reply)
     }
 
@@ -175,14 +184,8 @@ impl Tx<'_> {
         })
     }
 
-    /// Returns the [`Key::deletion_days`] for a waiting period.
-    pub(crate) fn stored_days(&self, days: u32) -> u8 {
-        let is_stored = self.state.version() >= RegionVersion::RETIREMENT;
-        u8::try_from(days).ok().filter(|_| is_stored).unwrap_or(0)
-    }
-
     pub(crate) fn cancel_deletion(&mut self, key: KeyId) -> Outcome {
-        let present = self.key_for(Operation::CancelKeyDeletion, key)?;
+        let present = self.state.key_for(Operation::CancelKeyDeletion, key)?;
         self.stop_waiting_for_replicas(&present)?;
         self.edit(Operation::CancelKeyDeletion, key, |key| {
             key.state =
@@ -195,14 +198,14 @@ impl Tx<'_> {
         if self.state.tombstone(&id).is_some() {
             return DONE;
         }
-        let key = self.key_for(Operation::DescribeKey, id)?;
+        let key = self.state.key_for(Operation::DescribeKey, id)?;
         if key.state != KeyState::PendingDeletion
             || key.deletion_date != Some(date)
             || date > self.date()
         {
             return Err(KmsError::new(
                 ErrorCode::KMSInvalidStateException,
-                format!("{} is not due for deletion", self.key_arn(&key)),
+                format!("{} is not due for deletion", self.state.key_arn(&key)),
             ));
         }
         self.record_replica_deletion(&id)?;
@@ -221,7 +224,7 @@ impl Tx<'_> {
     /// Records the last uses of keys. Nodes report at different times, so an earlier use never
     /// replaces a later one.
     pub(crate) fn record_key_uses(&mut self, uses: &[(KeyId, KeyUse)]) -> Outcome {
-        if self.state.keys.key_uses_since.is_none() {
+        if self.state.key_uses_since.is_none() {
             // An earlier version initialized the Region.
             self.put_key_uses_since(self.now);
         }
@@ -235,7 +238,7 @@ impl Tx<'_> {
     }
 
     pub(crate) fn tag(&mut self, key: KeyId, tags: &BTreeMap<String, String>) -> Outcome {
-        let present = self.key_for(Operation::TagResource, key)?;
+        let present = self.state.key_for(Operation::TagResource, key)?;
         let added = tags.keys().filter(|tag| !present.tags.contains_key(*tag)).count();
         if present.tags.len() + added > TAGS_PER_KEY_MAX {
             return Err(KmsError::new(ErrorCode::LimitExceededException, "Too many tags"));
@@ -260,9 +263,9 @@ mod tests {
     fn an_account_cannot_exceed_its_limit_on_keys() {
         let account: AccountId = "111122223333".parse().unwrap();
         let (mut state, mut batch) = (State::default(), Batch::default());
-        state.keys.key_counts.insert_mut(account, KEYS_PER_ACCOUNT_MAX - 1);
+        state.key_counts.insert_mut(account, KEYS_PER_ACCOUNT_MAX - 1);
         let now = state.time;
-        let mut tx = Tx { state: &mut state, batch: &mut batch, now };
+        let mut tx = Tx::<KeysPart>::new(&mut state, &mut batch, now);
         let mut create = |number| {
             let id = KeyId::from_random([number; 16]);
             tx.create_key(

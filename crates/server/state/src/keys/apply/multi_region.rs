@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use keyward_api::Operation;
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Region, Timestamp};
 
+use crate::keys::KeysPart;
 use crate::keys::multi_region::{
     Epoch, InitialProperties, Lineage, MultiRegionKey, OfferId, PrimaryOffer, RelatedKey,
     ReplicationState, Version,
@@ -40,20 +41,13 @@ fn shared_properties(key: &Key) -> (&[Material], u32, &Rotation) {
     (&key.materials, key.current, &key.rotation)
 }
 
-impl Tx<'_> {
-    /// Stores the row as the latest change in this Region's feed.
-    pub(crate) fn publish_multi_region(&mut self, mut row: MultiRegionKey) {
-        row.feed_index = self.state.feed_head() + 1;
-        row.changed_at = self.now;
-        self.put_multi_region(row);
-    }
-
+impl KeysPart {
     /// Returns the row and the replication state of a multi-Region key that this Region has.
-    pub(crate) fn replication(
+    pub(crate) fn replication_of(
         &self,
         key: &Key,
     ) -> Result<(MultiRegionKey, ReplicationState), KmsError> {
-        let row = self.state.multi_region(&key.id).map(|row| MultiRegionKey::clone(row));
+        let row = self.multi_region(&key.id).map(|row| MultiRegionKey::clone(row));
         let found =
             row.and_then(|row| row.replication.clone().map(|replication| (row, replication)));
         found.ok_or_else(|| {
@@ -70,7 +64,7 @@ impl Tx<'_> {
         if !key.id.is_multi_region() {
             return Ok(());
         }
-        let (_, replication) = self.replication(key)?;
+        let (_, replication) = self.replication_of(key)?;
         if replication.version.epoch.region != self.own_region()? {
             return Err(KmsError::new(
                 ErrorCode::UnsupportedOperationException,
@@ -84,6 +78,27 @@ impl Tx<'_> {
             ));
         }
         Ok(())
+    }
+
+    /// Whether the primary key is moving from or to this Region. The state of a key that was
+    /// disabled meanwhile does not show that.
+    pub(crate) fn is_updating(&self, id: &KeyId) -> bool {
+        let row = self.multi_region(id);
+        let own_region = self.region.as_ref().map(|facts| &facts.region);
+        row.and_then(|row| row.replication.as_ref()).is_some_and(|replication| {
+            replication.former_primary.is_some()
+                || replication.offer.is_some()
+                    && Some(&replication.version.epoch.region) == own_region
+        })
+    }
+}
+
+impl Tx<'_, KeysPart> {
+    /// Stores the row as the latest change in this Region's feed.
+    pub(crate) fn publish_multi_region(&mut self, mut row: MultiRegionKey) {
+        row.feed_index = self.state.feed_head() + 1;
+        row.changed_at = self.now;
+        self.put_multi_region(row);
     }
 
     /// Begins the next version of a primary key if its shared properties have changed.
@@ -103,7 +118,7 @@ impl Tx<'_> {
 
     /// Records a new multi-Region key, whose primary key is in this Region.
     pub(super) fn create_primary(&mut self, key: &Key) -> Result<(), KmsError> {
-        let region = self.own_region()?;
+        let region = self.state.own_region()?;
         let related =
             BTreeMap::from([(region.clone(), RelatedKey { generation: 1, initial: None })]);
         self.publish_multi_region(MultiRegionKey {
@@ -135,11 +150,11 @@ impl Tx<'_> {
         to: &Region,
         initial: &InitialProperties,
     ) -> Outcome {
-        let key = self.key_for(Operation::ReplicateKey, id)?;
-        self.replication(&key)?;
-        self.check_primary(&key)?;
-        let (mut row, mut replication) = self.replication(&key)?;
-        if *to == self.own_region()? {
+        let key = self.state.key_for(Operation::ReplicateKey, id)?;
+        self.state.replication_of(&key)?;
+        self.state.check_primary(&key)?;
+        let (mut row, mut replication) = self.state.replication_of(&key)?;
+        if *to == self.state.own_region()? {
             return Err(KmsError::validation(format!(
                 "{to} is the Region of the primary key: name another one"
             )));
@@ -150,7 +165,7 @@ impl Tx<'_> {
                 format!("{id} already has a related key in {to}"),
             ));
         }
-        self.linked_region(to)?;
+        self.state.linked_region(to)?;
         // Another Region may have reported the deletion of a higher generation in `to`.
         replication.last_generation =
             replication.last_generation.max(row.deleted_generation(to)) + 1;
@@ -167,38 +182,29 @@ impl Tx<'_> {
         DONE
     }
 
-    /// Whether the primary key is moving from or to this Region. The state of a key that was
-    /// disabled meanwhile does not show that.
-    pub(crate) fn is_updating(&self, id: &KeyId) -> bool {
-        let row = self.state.multi_region(id);
-        let own_region = self.state.region.as_ref().map(|facts| &facts.region);
-        row.and_then(|row| row.replication.as_ref()).is_some_and(|replication| {
-            replication.former_primary.is_some()
-                || replication.offer.is_some()
-                    && Some(&replication.version.epoch.region) == own_region
-        })
-    }
-
     /// Offers another Region to become the primary Region of the key. An offer to this Region
     /// itself withdraws the open offer.
     pub(crate) fn offer_primary(&mut self, id: KeyId, to: &Region, offer: OfferId) -> Outcome {
-        if *to == self.own_region()?
+        if *to == self.state.own_region()?
             && self.state.multi_region(&id).is_some_and(|row| row.is_offered_by(to))
         {
             return self.withdraw_offer(id);
         }
-        let key = self.key_for(Operation::UpdatePrimaryRegion, id)?;
-        self.check_primary(&key)?;
-        let (mut row, mut replication) = self.replication(&key)?;
+        let key = self.state.key_for(Operation::UpdatePrimaryRegion, id)?;
+        self.state.check_primary(&key)?;
+        let (mut row, mut replication) = self.state.replication_of(&key)?;
         let has_replica =
             replication.related.get(to).is_some_and(|related| related.initial.is_none());
         if !has_replica || *to == replication.version.epoch.region {
             return Err(KmsError::new(
                 ErrorCode::UnsupportedOperationException,
-                format!("{} has no replica key in {to} that could be primary", self.key_arn(&key)),
+                format!(
+                    "{} has no replica key in {to} that could be primary",
+                    self.state.key_arn(&key)
+                ),
             ));
         }
-        self.linked_region(to)?;
+        self.state.linked_region(to)?;
         replication.offer = Some(PrimaryOffer { id: offer, to: to.clone() });
         replication.version.sequence += 1;
         row.replication = Some(replication);
@@ -212,9 +218,9 @@ impl Tx<'_> {
     /// the epoch that the other Region would have begun. The other Region's key becomes a replica
     /// again when that Region receives the new epoch.
     fn withdraw_offer(&mut self, id: KeyId) -> Outcome {
-        let key = self.key_for(Operation::DescribeKey, id)?;
-        let (mut row, replication) = self.replication(&key)?;
-        row.replication = Some(replication.in_next_epoch(self.own_region()?));
+        let key = self.state.key_for(Operation::DescribeKey, id)?;
+        let (mut row, replication) = self.state.replication_of(&key)?;
+        row.replication = Some(replication.in_next_epoch(self.state.own_region()?));
         self.publish_multi_region(row);
         self.update_key_state(id)?;
         DONE
@@ -226,8 +232,10 @@ impl Tx<'_> {
         if !key.id.is_multi_region() {
             return Ok(false);
         }
-        let (mut row, mut replication) = self.replication(key)?;
-        if replication.version.epoch.region != self.own_region()? || replication.related.len() < 2 {
+        let (mut row, mut replication) = self.state.replication_of(key)?;
+        if replication.version.epoch.region != self.state.own_region()?
+            || replication.related.len() < 2
+        {
             return Ok(false);
         }
         replication.window_days = Some(days);
@@ -242,7 +250,7 @@ impl Tx<'_> {
         if key.state != KeyState::PendingReplicaDeletion {
             return Ok(());
         }
-        let (mut row, mut replication) = self.replication(key)?;
+        let (mut row, mut replication) = self.state.replication_of(key)?;
         replication.window_days = None;
         row.replication = Some(replication);
         self.publish_multi_region(row);
@@ -251,11 +259,11 @@ impl Tx<'_> {
 
     /// Records that a multi-Region key was deleted in this Region.
     pub(crate) fn record_replica_deletion(&mut self, id: &KeyId) -> Result<(), KmsError> {
-        let region = self.own_region()?;
+        let region = self.state.own_region()?;
         let Some(row) = self.state.multi_region(id) else { return Ok(()) };
         let mut row = MultiRegionKey::clone(row);
         if let Some(replication) = row.replication.take() {
-            let secret = self.state.keys.deletion_secret.as_ref();
+            let secret = self.state.deletion_secret.as_ref();
             let deletion = ReplicaDeletion::new(id, replication.generation, secret);
             row.deletions.entry(region).or_default().merge(&deletion);
             self.publish_multi_region(row);
@@ -265,11 +273,11 @@ impl Tx<'_> {
 
     /// Makes replica keys in this Region the primary keys, in place of those in a lost Region.
     pub(crate) fn promote(&mut self, lost: &Region, keys: &[KeyId]) -> Outcome {
-        let own_region = self.own_region()?;
-        self.mark_lost(lost);
+        let own_region = self.state.own_region()?;
+        self.links().mark_lost(lost);
         for id in keys {
             let Some(key) = self.state.key(id).cloned() else { continue };
-            let Ok((mut row, mut replication)) = self.replication(&key) else { continue };
+            let Ok((mut row, mut replication)) = self.state.replication_of(&key) else { continue };
             if replication.version.epoch.region == *lost {
                 replication = replication.in_next_epoch(own_region.clone());
                 // The lost Region may not have known this replica, if it had just been promoted.
@@ -293,8 +301,8 @@ impl Tx<'_> {
     /// that knowledge changes.
     pub(crate) fn update_key_state(&mut self, id: KeyId) -> Result<(), KmsError> {
         let Some(key) = self.state.key(&id).cloned() else { return Ok(()) };
-        let (mut row, mut replication) = self.replication(&key)?;
-        let own_region = self.own_region()?;
+        let (mut row, mut replication) = self.state.replication_of(&key)?;
+        let own_region = self.state.own_region()?;
         let is_primary = replication.version.epoch.region == own_region;
         if is_primary {
             let before = replication.related.len();
@@ -333,7 +341,7 @@ impl Tx<'_> {
                 key.state = KeyState::PendingDeletion;
                 let days = replication.window_days.unwrap_or(30);
                 key.deletion_date = Some(self.date().plus_days(days));
-                key.deletion_days = self.stored_days(days);
+                key.deletion_days = self.state.stored_days(days);
                 replication.window_days = None;
             }
             // The waiting period began while the key was a replica. As the primary key it waits for

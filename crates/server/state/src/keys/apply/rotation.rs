@@ -7,21 +7,22 @@ use keyward_model::limits::{ON_DEMAND_ROTATIONS_MAX, ROTATION_CONFLICT_WINDOW_MS
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Timestamp};
 use keyward_sealed::SealedToken;
 
+use crate::keys::KeysPart;
 use crate::keys::multi_region::MATERIALS_MAX;
 use crate::keys::rows::{Key, Material, Rotation, RotationKind};
 use crate::outcome::{DONE, Outcome, Reply};
 use crate::tx::Tx;
 
-impl Tx<'_> {
+impl Tx<'_, KeysPart> {
     /// Returns the key if this Region may rotate it to generated material.
     fn rotatable_key_for(&self, operation: Operation, id: KeyId) -> Result<Arc<Key>, KmsError> {
-        let key = self.key_for(operation, id)?;
-        let arn = self.key_arn(&key);
+        let key = self.state.key_for(operation, id)?;
+        let arn = self.state.key_arn(&key);
         if !key.key_type.origin.is_generated() {
             return Err(key.wrong_origin(&arn));
         }
         check_symmetric(&key, &arn)?;
-        self.check_primary(&key)?;
+        self.state.check_primary(&key)?;
         Ok(key)
     }
 
@@ -46,7 +47,7 @@ impl Tx<'_> {
         kind: RotationKind,
     ) -> Outcome {
         let key = self.rotatable_key_for(Operation::RotateKeyOnDemand, id)?;
-        let arn = self.key_arn(&key);
+        let arn = self.state.key_arn(&key);
         if let Some(pending) = key.pending_material() {
             if kind == RotationKind::Automatic {
                 return Ok(Reply::Introduced(pending.id));
@@ -101,7 +102,7 @@ impl Tx<'_> {
     pub(super) fn check_material_count(&self, key: &Key) -> Result<(), KmsError> {
         // Other Regions would not accept more.
         if key.id.is_multi_region() && key.materials.len() >= MATERIALS_MAX {
-            let arn = self.key_arn(key);
+            let arn = self.state.key_arn(key);
             return Err(KmsError::new(
                 ErrorCode::LimitExceededException,
                 format!(
@@ -122,19 +123,19 @@ impl Tx<'_> {
     /// Makes the pending material encrypt. The rotation completes even if the key was disabled or
     /// scheduled for deletion meanwhile, so that no rotation stays half done.
     pub(crate) fn activate_material(&mut self, id: KeyId, material: KeyMaterialId) -> Outcome {
-        let key = self.key_for(Operation::DescribeKey, id)?;
+        let key = self.state.key_for(Operation::DescribeKey, id)?;
         match key.pending_material() {
             Some(pending) if pending.id == material && key.staged_material().is_none() => {
                 // Only the primary Region completes the rotation of a multi-Region key. If the
                 // primary key is moving, its new Region does.
-                self.check_primary(&key)?;
+                self.state.check_primary(&key)?;
                 if self.state.awaits_backup(id, &material) {
                     return Err(KmsError::new(
                         ErrorCode::KMSInvalidStateException,
                         format!(
                             "the rotation of {} has started, and completes once a backup job has \
                              stored the new material: see `keyward backup status`",
-                            self.key_arn(&key)
+                            self.state.key_arn(&key)
                         ),
                     ));
                 }
@@ -150,7 +151,7 @@ impl Tx<'_> {
             _ if key.material(&material).is_some() => DONE,
             _ => Err(KmsError::new(
                 ErrorCode::NotFoundException,
-                format!("{} has no material {material}", self.key_arn(&key)),
+                format!("{} has no material {material}", self.state.key_arn(&key)),
             )),
         }
     }
