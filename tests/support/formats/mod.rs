@@ -167,7 +167,8 @@ impl Formats {
         if bytes[0] >= FIRST && again != *bytes {
             return Err(fail(format!("is now encoded as {}", hex(&again))));
         }
-        if new_key != *key {
+        // Where a row does not contain its key, the sample has none, or any.
+        if new_key != *key && !key.is_empty() && !new_key.is_empty() {
             return Err(fail(format!("had the key {}, and now has {}", hex(key), hex(&new_key))));
         }
         Ok(())

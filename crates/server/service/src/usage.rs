@@ -239,9 +239,14 @@ impl<E: NodeEnv> Usage<E> {
             (self.searches.thread_for(searcher, deadline).await?, self.host.env().clone());
         let sum = self.host.node.read_consistent(move |rows, _| {
             let (_turns, goes_on) = (turns, || env.boot_now() < deadline);
-            State::visit_calls(rows, &hours, &goes_on, &mut |hour, series, counts| {
-                add(&mut sum, hour, series, counts);
-            })?;
+            keyward_state::RecordsPart::visit_calls(
+                rows,
+                &hours,
+                &goes_on,
+                &mut |hour, series, counts| {
+                    add(&mut sum, hour, series, counts);
+                },
+            )?;
             Ok(sum)
         });
         sum.await.map_err(|error| read_error(&error))

@@ -34,10 +34,10 @@
 //!   for whom it may seal keys.
 //!
 //! # Below the parts
-//! * `tables.rs` declares the tables.
+//! * `tables.rs` has the form in which a part declares its tables.
 //! * `codec.rs` encodes rows and commands. `frozen.rs` encodes what is hashed, signed or sealed.
 //! * `store.rs` is the store's trait, and `mem_store.rs` a store for tests and the simulator.
-//! * `tx.rs`, `outcome.rs`, `load.rs`, `invariants.rs`, `ids.rs`, `named_rows.rs` and `page.rs` have
+//! * `tx.rs`, `outcome.rs`, `invariants.rs`, `ids.rs`, `named_rows.rs` and `page.rs` have
 //!   what the parts share.
 
 mod admissions;
@@ -57,7 +57,6 @@ mod ids;
 mod invariants;
 mod keys;
 mod links;
-mod load;
 mod mem_store;
 mod named_rows;
 mod outcome;

@@ -58,7 +58,7 @@ pub struct MemStore {
 }
 
 const fn table_number(table: Table) -> TableNumber {
-    table as TableNumber
+    table.0
 }
 
 /// Applies a batch to the rows. Returns the overwritten and deleted values.

@@ -5,15 +5,13 @@ use std::io;
 use keyward_model::{RegionVersion, Timestamp};
 use keyward_sealed::SealedDomainKey;
 
-use crate::backups::META_LINEAGE;
 use crate::backups::journal::Journal;
-use crate::backups::lineage::StateLineage;
+use crate::backups::lineage::{StateLineage, read_lineage};
 use crate::cluster::recovery_key::RecoveryKey;
-use crate::cluster::rows::{DomainKey, RegionFacts, Root};
-use crate::cluster::{META_HISTORY, META_RECOVERY_KEY, META_REGION, META_TIME};
+use crate::cluster::rows::{DomainKey, RegionFacts, Root, read_facts};
 use crate::codec;
 use crate::ids::HistoryId;
-use crate::load::row;
+use crate::state::State;
 use crate::store::{StoreSnapshot, Table};
 
 /// What identifies a Region, how many keys it has, and which roots can open them.
@@ -58,9 +56,7 @@ impl RegionSummary {
     /// # Errors
     /// The row cannot be read.
     pub fn name(rows: &dyn StoreSnapshot) -> io::Result<Option<keyward_model::Region>> {
-        let facts = rows
-            .get(Table::Meta, META_REGION)?
-            .map(|row| crate::codec::decode::<RegionFacts>(&row));
+        let facts = read_facts(rows)?.map(|row| crate::codec::decode::<RegionFacts>(&row));
         Ok(facts.transpose().map_err(io::Error::other)?.map(|facts| facts.region))
     }
 
@@ -69,7 +65,7 @@ impl RegionSummary {
     /// # Errors
     /// The row cannot be read.
     pub fn version(rows: &dyn StoreSnapshot) -> io::Result<RegionVersion> {
-        Ok(codec::version_of(&rows.get(Table::Meta, META_REGION)?.unwrap_or_default()))
+        Ok(codec::version_of(&read_facts(rows)?.unwrap_or_default()))
     }
 
     /// Reads the summary. Returns `None` before the Region is initialized.
@@ -85,41 +81,25 @@ impl RegionSummary {
     /// Like [`Self::read`], for a Region that has a journal. Its cost does not grow with the keys.
     pub fn read_with_journal(rows: &dyn StoreSnapshot) -> io::Result<Option<Self>> {
         let journal = Journal::read(rows)?;
-        let meta = |key: &[u8]| rows.get(Table::Meta, key);
-        let Some(facts) = meta(META_REGION)? else { return Ok(None) };
-        let region: RegionFacts = row(Table::Meta, &facts)?;
-        let history: Option<HistoryId> =
-            meta(META_HISTORY)?.map(|bytes| row(Table::Meta, &bytes)).transpose()?;
-        let time = meta(META_TIME)?.map(|bytes| row(Table::Meta, &bytes)).transpose()?;
+        let mut state = State::default();
+        state.load_rows(crate::cluster::ROWS, rows)?;
+        let Some(region) = state.region.as_deref().cloned() else { return Ok(None) };
         let active = region.active_domain_key;
-        let domain_key = rows.get(Table::DomainKeys, active.bytes())?.ok_or_else(|| {
+        let domain_key = state.domain_keys.get(&active).ok_or_else(|| {
             io::Error::other(format!("the active domain key {active} is missing from the state"))
         })?;
-        let domain_key: DomainKey = row(Table::DomainKeys, &domain_key)?;
-        let mut domain_keys = Vec::new();
-        rows.scan(Table::DomainKeys, &mut |_, bytes| {
-            domain_keys.push(row(Table::DomainKeys, bytes)?);
-            Ok(())
-        })?;
-        let mut roots = Vec::new();
-        rows.scan(Table::Roots, &mut |_, bytes| {
-            roots.push(row(Table::Roots, bytes)?);
-            Ok(())
-        })?;
         Ok(Some(Self {
-            history: history.unwrap_or(region.region_id),
+            history: state.history_id(),
             region,
-            time: time.unwrap_or_default(),
-            domain_key: domain_key.sealed,
-            domain_keys,
-            roots,
+            time: state.time,
+            domain_key: domain_key.sealed.clone(),
+            domain_keys: state.domain_keys.values().map(|key| DomainKey::clone(key)).collect(),
+            roots: state.roots.values().cloned().collect(),
             keys: journal.counts.0,
             deleted_keys: journal.counts.1,
-            recovery_key: meta(META_RECOVERY_KEY)?
-                .map(|bytes| row(Table::Meta, &bytes))
-                .transpose()?,
+            recovery_key: state.recovery_key.as_deref().cloned(),
             journal,
-            lineage: meta(META_LINEAGE)?.map(|bytes| row(Table::Meta, &bytes)).transpose()?,
+            lineage: read_lineage(rows)?,
         }))
     }
 }

@@ -5,7 +5,8 @@
 use std::io;
 
 use crate::invariants::Found;
-use crate::store::Store;
+use crate::store::{Store, StoreSnapshot};
+use crate::tables::Declaration;
 use crate::tx::{Tx, Uses};
 
 /// Declares that each part, and at last the state, contains those before it.
@@ -39,6 +40,9 @@ macro_rules! parts {
     ($($part:ident: $rows:ident,)+) => {
         nest!([] $(crate::$part::$rows,)+ State);
 
+        /// The declarations of all parts.
+        pub(crate) const DECLARATIONS: &[&[Declaration]] = &[&[Declaration::META], $(crate::$part::ROWS),+];
+
         impl<P> Tx<'_, P> {$(
             /// Returns the changes of an earlier part, within this command.
             pub(crate) fn $part(&mut self) -> Tx<'_, crate::$part::$rows>
@@ -54,7 +58,7 @@ macro_rules! parts {
             /// that Raft needs.
             pub fn load(store: &dyn Store) -> io::Result<Self> {
                 let mut state = Self::default();
-                $(crate::$part::load(&mut state, store)?;)+
+                $(state.load_rows(crate::$part::ROWS, &store)?;)+
                 Ok(state)
             }
 
@@ -76,6 +80,16 @@ pub struct State {
     /// Index of the last applied log entry. Zero before the first.
     pub applied: u64,
     pub(crate) earlier: crate::replication::ReplicationPart,
+}
+
+impl State {
+    pub(crate) fn load_rows(
+        &mut self,
+        declared: &[Declaration],
+        rows: &dyn StoreSnapshot,
+    ) -> io::Result<()> {
+        declared.iter().filter_map(|it| it.load).try_for_each(|load| load(self, rows))
+    }
 }
 
 // A part uses only those before it.

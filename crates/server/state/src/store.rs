@@ -110,3 +110,14 @@ pub trait Store: Send + Sync + 'static {
     /// Begins to receive a checkpoint.
     fn begin_install(&self) -> io::Result<Box<dyn Install>>;
 }
+
+/// The rows as they are at each read.
+impl StoreSnapshot for &dyn Store {
+    fn get(&self, table: Table, key: &[u8]) -> io::Result<Option<Vec<u8>>> {
+        Store::get(*self, table, key)
+    }
+
+    fn scan(&self, table: Table, visit: RowVisitor<'_>) -> io::Result<()> {
+        Store::scan(*self, table, visit)
+    }
+}

@@ -1,7 +1,17 @@
-//! The one declaration of each table. `structure_tests.rs` and `formats.rs` compare it with
-//! what the code does.
+//! The form in which a part declares a table, beside the type of its rows. Loading, snapshots, the journal,
+//! the list of formats and the checks in `invariants.rs` follow from the declarations.
+
+use std::{fmt, io};
 
 use keyward_model::RegionVersion;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+
+use crate::codec;
+pub(crate) use crate::codec::row_key as encoded;
+use crate::state::{DECLARATIONS, State};
+use crate::store::StoreSnapshot;
+use crate::tx::Uses;
 
 /// When a changed row goes to the backup store.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -11,13 +21,6 @@ pub(crate) enum Urgency {
     WithOthers,
     /// With the next snapshot, if at all.
     Later,
-}
-
-/// Where a node reads the rows.
-enum Rows {
-    /// The table's part loads them into the state.
-    InMemory,
-    OnDisk,
 }
 
 /// What a restore does with the rows.
@@ -32,7 +35,6 @@ pub(crate) enum Restore {
 }
 
 /// What a link does with the rows.
-#[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
     /// They have places in the feed, and those of other Regions are merged.
@@ -45,7 +47,6 @@ pub(crate) enum Link {
 }
 
 /// What the budget of an account does with the rows.
-#[cfg(test)]
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Budget {
     Counts,
@@ -53,199 +54,315 @@ pub(crate) enum Budget {
     Ignores,
 }
 
-/// What the tests hold the code to.
-#[cfg(test)]
-pub(crate) struct Declaration {
-    pub table: Table,
-    /// The only part that writes the table. With `each`, a row belongs to the part that has its key.
-    pub part: &'static str,
-    pub link: Link,
-    pub budget: Budget,
+/// A kind of row. Its type is private to its part, so no other part can write such a row.
+pub(crate) trait Schema {
+    type Part;
+    type Key;
+    type Row: Serialize + DeserializeOwned + 'static;
+    const KEY_BYTES: fn(&Self::Key) -> Vec<u8>;
+    const DECLARATION: Declaration;
+
+    fn decode(bytes: &[u8]) -> io::Result<Self::Row> {
+        let table = Self::DECLARATION.name;
+        codec::decode(bytes).map_err(|e| io::Error::other(format!("table {table}: {e}")))
+    }
+
+    fn read(rows: &dyn StoreSnapshot, key: &Self::Key) -> io::Result<Option<Self::Row>> {
+        let bytes = rows.get(Self::DECLARATION.table, &Self::KEY_BYTES(key))?;
+        bytes.map(|bytes| Self::decode(&bytes)).transpose()
+    }
 }
 
-macro_rules! tables {
-    ($(
-        $(#[$doc:meta])+
-        $table:ident = $name:literal, part $part:ident, since $since:ident,
-        rows $rows:ident, backup $urgency:ident, restore $restore:ident, link $link:ident,
-        budget $budget:ident;
-    )+) => {
-        /// A table. Log tables and state tables are in two stores, because a checkpoint of the state must
-        /// not contain a vote.
-        #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Debug)]
-        pub enum Table {
-            $($(#[$doc])+ $table,)+
-            /// The log's entries, by index.
-            Log,
-            /// The log's vote, committed index and purged index.
-            LogMeta,
-        }
+/// A kind of row that has its own key, and that is kept in memory.
+pub(crate) trait Indexed: Schema {
+    const KEY_OF: fn(&Self::Row) -> Self::Key;
 
+    /// Inserts or replaces a row in memory.
+    fn index(part: &mut Self::Part, row: Self::Row);
+}
+
+type Load = fn(&mut State, &dyn StoreSnapshot) -> io::Result<()>;
+
+/// What a [`Schema`] declares, without its types.
+#[derive(Clone, Copy)]
+pub(crate) struct Declaration {
+    pub table: Table,
+    /// The table's name on disk.
+    pub name: &'static str,
+    /// Empty, unless the table has several kinds of row. In `meta`, it is the row's key.
+    pub kind: &'static str,
+    pub since: RegionVersion,
+    pub urgency: Urgency,
+    pub restore: Restore,
+    pub link: Link,
+    pub budget: Budget,
+    /// `None` if the rows stay on disk.
+    pub load: Option<Load>,
+    #[cfg(test)]
+    pub add_format: fn(&mut crate::formats::Formats, &str),
+}
+
+impl Declaration {
+    /// Region facts, applied index, membership. Each row belongs to the part that declares it.
+    pub const META: Self = Self {
+        table: Table::Meta,
+        name: "meta",
+        kind: "",
+        since: RegionVersion::OLDEST,
+        urgency: Urgency::AtOnce,
+        restore: Restore::Changes,
+        link: Link::Changes,
+        budget: Budget::Ignores,
+        load: Some(|_, _| Ok(())),
         #[cfg(test)]
-        pub(crate) const DECLARATIONS: &[Declaration] = &[$(Declaration {
-            table: Table::$table,
-            part: stringify!($part),
-            link: Link::$link,
-            budget: Budget::$budget,
-        }),+];
+        add_format: |_, _| {},
+    };
 
-        impl Table {
-            /// The tables of the state store.
-            pub const STATE: [Self; [$($name),+].len()] = [$(Self::$table),+];
-            /// The tables of the log store.
-            pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
-
-            /// Returns the first Region version that has the table.
-            #[must_use]
-            pub const fn since(self) -> RegionVersion {
-                match self {
-                    $(Self::$table => RegionVersion::$since,)+
-                    Self::Log | Self::LogMeta => RegionVersion::OLDEST,
-                }
-            }
-
-            /// Returns the table's name on disk.
-            #[must_use]
-            pub const fn name(self) -> &'static str {
-                match self {
-                    $(Self::$table => $name,)+
-                    Self::Log => "log",
-                    Self::LogMeta => "log_meta",
-                }
-            }
-
-            /// Returns whether snapshots have the table.
-            #[must_use]
-            pub const fn is_in_snapshots(self) -> bool {
-                !matches!(self.in_restore(), Restore::Omits)
-            }
-
-            pub(crate) const fn in_restore(self) -> Restore {
-                match self {
-                    $(Self::$table => Restore::$restore,)+
-                    Self::Log | Self::LogMeta => Restore::Omits,
-                }
-            }
-
-            pub(crate) const fn is_in_memory(self) -> bool {
-                match self {
-                    $(Self::$table => matches!(Rows::$rows, Rows::InMemory),)+
-                    Self::Log | Self::LogMeta => false,
-                }
-            }
-
-            pub(crate) const fn urgency(self) -> Urgency {
-                match self {
-                    $(Self::$table => Urgency::$urgency,)+
-                    Self::Log | Self::LogMeta => Urgency::Later,
-                }
-            }
+    /// Returns the declaration of one kind of row in this table.
+    pub const fn of_kind<T: Schema>(self, kind: &'static str) -> Self {
+        Self {
+            kind,
+            #[cfg(test)]
+            add_format: |formats, name| formats.record::<T::Row>(name),
+            ..self
         }
+    }
+
+    pub const fn loaded_by(self, load: Load) -> Self {
+        Self { load: Some(load), ..self }
+    }
+
+    /// Lets the table's rows be loaded one by one.
+    pub const fn indexed<T: Indexed>(self) -> Self
+    where
+        State: Uses<T::Part>,
+    {
+        let load: Load = |state, rows| {
+            let Self { table, kind, .. } = T::DECLARATION;
+            let mut add =
+                |bytes: &[u8]| T::decode(bytes).map(|row| T::index(state.part_mut(), row));
+            match table {
+                Table::Meta => rows.get(table, kind.as_bytes())?.map_or(Ok(()), |row| add(&row)),
+                _ => rows.scan(table, &mut |_, row| add(row)),
+            }
+        };
+        Self {
+            load: Some(load),
+            #[cfg(test)]
+            add_format: |formats, name| formats.row(name, |row| T::KEY_BYTES(&T::KEY_OF(&row))),
+            ..self
+        }
+    }
+}
+
+pub(crate) fn raw(key: &impl AsRef<[u8]>) -> Vec<u8> {
+    key.as_ref().to_vec()
+}
+
+pub(crate) fn big_endian(key: &u64) -> Vec<u8> {
+    key.to_be_bytes().to_vec()
+}
+
+/// Declares a table. Its number is the next free one, and its part lists it in `ROWS`.
+///
+/// With `key_of` and `index`, the rows are loaded into memory, and `fn` names the method of `Tx` that writes one.
+/// With `load`, that function loads them. With neither, they stay on disk.
+macro_rules! table {
+    (
+        $(#[$doc:meta])+
+        $schema:ident: $table:ident = $number:literal, $name:literal in $module:ident::$part:ident,
+        since $since:ident,
+        backup $urgency:ident, restore $restore:ident, link $link:ident, budget $budget:ident;
+        row $row:ty $(as $kind:literal)?, key $key:ty as $key_bytes:expr;
+        $(key_of $key_of:expr; index $index:expr; $(fn $put:ident;)?)?
+        $(load $load:expr;)?
+    ) => {
+        impl $crate::tables::Table {
+            $(#[$doc])+
+            #[allow(non_upper_case_globals)]
+            pub const $table: Self = Self($number);
+        }
+
+        pub(in $crate::$module) struct $schema;
+
+        impl $crate::tables::Schema for $schema {
+            type Part = $crate::$module::$part;
+            type Key = $key;
+            type Row = $row;
+            const KEY_BYTES: fn(&$key) -> Vec<u8> = $key_bytes;
+            const DECLARATION: $crate::tables::Declaration = $crate::tables::Declaration {
+                table: $crate::tables::Table::$table,
+                name: $name,
+                since: keyward_model::RegionVersion::$since,
+                urgency: $crate::tables::Urgency::$urgency,
+                restore: $crate::tables::Restore::$restore,
+                link: $crate::tables::Link::$link,
+                budget: $crate::tables::Budget::$budget,
+                load: None,
+                ..$crate::tables::Declaration::META
+            }
+            .of_kind::<Self>(concat!($($kind)?))
+            $(.loaded_by(|state, rows| {
+                let load: fn(&mut Self::Part, _) -> _ = $load;
+                load(state, rows)
+            }))?
+            $(.indexed::<$crate::tables::with_index!($schema, $index)>())?;
+        }
+
+        $($crate::tables::with_index!($schema in $module::$part, $row, $key_of, $index $(, $put)?);)?
     };
 }
 
-// The tables of the state. A new one goes at the end.
-tables! {
+/// Declares a row of the table `meta`, with the method of `Tx` that writes it.
+macro_rules! meta_row {
+    (
+        $schema:ident: $key:literal in $module:ident::$part:ident, since $since:ident, backup $urgency:ident;
+        $(fn $put:ident)? ($row:ty) = $index:expr
+    ) => {
+        pub(in $crate::$module) struct $schema;
+
+        impl $crate::tables::Schema for $schema {
+            type Part = $crate::$module::$part;
+            type Key = ();
+            type Row = $row;
+            const KEY_BYTES: fn(&()) -> Vec<u8> = |()| $key.into();
+            const DECLARATION: $crate::tables::Declaration = $crate::tables::Declaration {
+                kind: $key,
+                since: keyward_model::RegionVersion::$since,
+                urgency: $crate::tables::Urgency::$urgency,
+                ..$crate::tables::Declaration::META
+            }
+            .indexed::<Self>();
+        }
+
+        $crate::tables::with_index!($schema in $module::$part, $row, |_| (), $index $(, $put)?);
+    };
+}
+
+/// Implements [`Indexed`]. As a type, it is just the schema.
+macro_rules! with_index {
+    ($schema:ident, $index:expr) => { $schema };
+    ($schema:ident in $module:ident::$part:ident, $row:ty, $key_of:expr, $index:expr $(, $put:ident)?) => {
+        impl $crate::tables::Indexed for $schema {
+            const KEY_OF: fn(&$row) -> Self::Key = $key_of;
+
+            fn index(part: &mut Self::Part, row: $row) {
+                let index: fn(&mut Self::Part, $row) -> _ = $index;
+                index(part, row);
+            }
+        }
+
+        $(impl $crate::tx::Tx<'_, $crate::$module::$part> {
+            pub(crate) fn $put(&mut self, row: $row) {
+                self.batch.put::<$schema>(&row);
+                <$schema as $crate::tables::Indexed>::index(self.state, row);
+            }
+        })?
+    };
+}
+
+pub(crate) use {meta_row, table, with_index};
+
+/// A table. Log tables and state tables are in two stores, because a checkpoint of the state must
+/// not contain a vote.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub struct Table(pub(crate) u8);
+
+/// Returns the first declaration of a table of the state.
+const fn find(number: usize) -> Option<Declaration> {
+    let (mut found, mut part): (Option<Declaration>, _) = (None, 0);
+    while part < DECLARATIONS.len() {
+        let mut rest = DECLARATIONS[part];
+        while let [declared, others @ ..] = rest {
+            if declared.table.0 as usize == number {
+                assert!(found.is_none() || !declared.kind.is_empty(), "two tables have one number");
+                found = if found.is_none() { Some(*declared) } else { found };
+            }
+            rest = others;
+        }
+        part += 1;
+    }
+    found
+}
+
+const COUNT: usize = {
+    let mut count = 0;
+    while find(count).is_some() {
+        count += 1;
+    }
+    count
+};
+
+static BY_NUMBER: [Declaration; COUNT] = {
+    let (mut all, mut number) = ([Declaration::META; COUNT], 0);
+    while number < Table::Log.0 as usize {
+        if let Some(declared) = find(number) {
+            assert!(number < COUNT, "the numbers of the tables have a gap");
+            all[number] = declared;
+        }
+        number += 1;
+    }
+    all
+};
+
+#[allow(non_upper_case_globals)]
+impl Table {
     /// Region facts, applied index, membership.
-    Meta = "meta", part each, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Ignores;
-    /// KMS keys without their material.
-    Keys = "keys", part keys, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// Sealed key material. It has a table of its own, so that a purge rewrites little else.
-    Tokens = "tokens", part keys, since OLDEST,
-        rows OnDisk, backup AtOnce, restore Changes, link Changes, budget Ignores;
-    /// Aliases.
-    Aliases = "aliases", part keys, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// Principals and their certificates.
-    Principals = "principals", part identities, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Sends, budget Counts;
-    /// Domain keys as lists of sealed copies.
-    DomainKeys = "domain_keys", part cluster, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Ignores, budget Ignores;
-    /// Registered roots.
-    Roots = "roots", part cluster, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Ignores, budget Ignores;
-    /// Outcomes of recent commands.
-    Outcomes = "outcomes", part retries, since OLDEST,
-        rows InMemory, backup Later, restore Omits, link Ignores, budget Ignores;
-    /// Tombstones of deleted keys.
-    Tombstones = "tombstones", part keys, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// Invitations of nodes.
-    Invitations = "invitations", part cluster, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Ignores;
-    /// Quotas.
-    Quotas = "quotas", part quotas, since OLDEST,
-        rows InMemory, backup AtOnce, restore Keeps, link Ignores, budget Ignores;
-    /// The use of quotas per minute or per day.
-    QuotaUse = "quota_use", part quotas, since OLDEST,
-        rows InMemory, backup WithOthers, restore Keeps, link Ignores, budget Ignores;
-    /// Replication rows of multi-Region keys.
-    MultiRegionKeys = "multi_region_keys", part keys, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Sends, budget Counts;
-    /// Linked Regions.
-    PeerRegions = "peer_regions", part links, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Ignores;
-    /// Changes that were lost in promotions and wait for a decision.
-    Reconciliations = "reconciliations", part replication, since OLDEST,
-        rows InMemory, backup AtOnce, restore Keeps, link Changes, budget Ignores;
-    /// Principals of other Regions.
-    ForeignPrincipals = "foreign_principals", part identities, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Sends, budget Counts;
-    /// Outside authorities.
-    Authorities = "authorities", part certificates, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Sends, budget Ignores;
-    /// The last use of each key.
-    KeyUses = "key_uses", part keys, since OLDEST,
-        rows InMemory, backup WithOthers, restore Changes, link Changes, budget Ignores;
-    /// Access keys with their sealed secrets.
-    AccessKeys = "access_keys", part identities, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Sends, budget Counts;
-    /// Deletions of imported key material.
-    MaterialDeletions = "material_deletions", part keys, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// IAM entities.
-    Entities = "entities", part identities, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Sends, budget Counts;
-    /// Grants.
-    Grants = "grants", part keys, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// Calls that wait for a second person.
-    Approvals = "approvals", part identities, since OLDEST,
-        rows InMemory, backup WithOthers, restore Changes, link Changes, budget Counts;
-    /// The break-glass identity of each account.
-    BreakGlass = "break_glass", part identities, since OLDEST,
-        rows InMemory, backup AtOnce, restore Changes, link Ignores, budget Ignores;
-    /// The committed heads of each node's audit chain.
-    AuditChains = "audit_chains", part records, since OLDEST,
-        rows InMemory, backup Later, restore Keeps, link Ignores, budget Ignores;
-    /// Totals of calls in the last hours.
-    RecentUsage = "recent_usage", part records, since OLDEST,
-        rows InMemory, backup Later, restore Keeps, link Ignores, budget Ignores;
-    /// Older totals of calls, and lifetimes of keys. They are never loaded into memory.
-    UsageHistory = "usage_history", part records, since OLDEST,
-        rows OnDisk, backup WithOthers, restore Changes, link Changes, budget Ignores;
-    /// Where the certificates of principals come from.
-    CertificateFamilies = "certificate_families", part certificates, since CERTIFICATE_FAMILIES,
-        rows InMemory, backup AtOnce, restore Changes, link Ignores, budget Ignores;
-    /// Receipts of recent calls, for their retries.
-    Receipts = "receipts", part retries, since SAFE_RETRIES,
-        rows InMemory, backup Later, restore Omits, link Ignores, budget Ignores;
-    /// The keys that were last fetched from each issuer.
-    IssuerKeys = "issuer_keys", part identities, since WEB_IDENTITY,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// Custom key stores, registered tokens, and the keys that wait in tokens.
-    KeyStores = "key_stores", part stores, since KEY_STORES,
-        rows InMemory, backup AtOnce, restore Changes, link Changes, budget Counts;
-    /// The names of the rows that the latest changes wrote. They are never loaded into memory.
-    Journal = "journal", part backups, since JOURNAL,
-        rows OnDisk, backup Later, restore Omits, link Ignores, budget Ignores;
-    /// Key materials that wait for their backup.
-    WaitingMaterials = "waiting_materials", part backups, since JOURNAL,
-        rows InMemory, backup Later, restore Omits, link Changes, budget Ignores;
-    /// Who has made the changes that too few audit trails have.
-    Authors = "authors", part records, since JOURNAL,
-        rows InMemory, backup Later, restore Changes, link Ignores, budget Ignores;
+    pub const Meta: Self = Self(0);
+    /// The log's entries, by index.
+    pub const Log: Self = Self(254);
+    /// The log's vote, committed index and purged index.
+    pub const LogMeta: Self = Self(255);
+    /// The tables of the log store.
+    pub const LOG: [Self; 2] = [Self::Log, Self::LogMeta];
+    /// The tables of the state store.
+    pub const STATE: [Self; COUNT] = {
+        let (mut all, mut number) = ([Self::Meta; COUNT], 0);
+        while number < COUNT {
+            all[number] = Self(number as u8);
+            number += 1;
+        }
+        all
+    };
+
+    /// Returns the first Region version that has the table.
+    #[must_use]
+    pub fn since(self) -> RegionVersion {
+        self.declaration().map_or(RegionVersion::OLDEST, |it| it.since)
+    }
+
+    /// Returns the table's name on disk.
+    #[must_use]
+    pub fn name(self) -> &'static str {
+        self.declaration().map_or(if self == Self::Log { "log" } else { "log_meta" }, |it| it.name)
+    }
+
+    /// Returns whether snapshots have the table.
+    #[must_use]
+    pub fn is_in_snapshots(self) -> bool {
+        self.declaration().is_some_and(|it| it.restore != Restore::Omits)
+    }
+
+    pub(crate) fn is_in_memory(self) -> bool {
+        self.declaration().is_some_and(|it| it.load.is_some())
+    }
+
+    /// Returns `None` for the tables of the log.
+    fn declaration(self) -> Option<&'static Declaration> {
+        BY_NUMBER.get(usize::from(self.0))
+    }
+
+    /// Returns what is declared for a row of the state.
+    pub(crate) fn declaration_of(self, key: &[u8]) -> &'static Declaration {
+        let mut all = DECLARATIONS.iter().copied().flatten();
+        let of_meta = (self == Self::Meta)
+            .then(|| all.find(|it| it.table == self && it.kind.as_bytes() == key));
+        of_meta.flatten().unwrap_or(&BY_NUMBER[usize::from(self.0)])
+    }
+}
+
+impl fmt::Debug for Table {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(self.name())
+    }
 }

@@ -101,8 +101,10 @@ fn drop_zeros(counts: &mut BTreeMap<HistoryId, DisableCount>) {
 /// Returns the external authorities on which Regions disagree.
 fn authorities(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let known = |state: &State| -> Vec<OutsideAuthority> {
-        let mut all: Vec<_> =
-            state.feed_after(0).filter_map(|fed| State::replicated_authority(&fed)).collect();
+        let mut all: Vec<_> = state
+            .feed_after(0)
+            .filter_map(|fed| keyward_state::ReplicationPart::replicated_authority(&fed))
+            .collect();
         all.iter_mut().for_each(|row| drop_zeros(&mut row.removal_counts));
         all.sort_by_key(|row| (row.fingerprint, row.home_id));
         all

@@ -78,7 +78,7 @@ fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64)
             }
             FeedEntry::Authority(authority) => {
                 bytes += authority.certificate.len();
-                page.authorities.extend(State::replicated_authority(row));
+                page.authorities.extend(keyward_state::ReplicationPart::replicated_authority(row));
             }
         }
         let (index, made) = row.last_change();

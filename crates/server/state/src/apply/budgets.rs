@@ -80,8 +80,8 @@ impl Tx<'_, State> {
             .filter(|one| state.earlier.footprint.of(*one) > before.earlier.footprint.of(*one));
         if let Err(error) = grown.try_for_each(|account| state.check_room(account, reserve)) {
             *self.state = before;
-            self.batch.changes.truncate(changes);
-            self.batch.scrubbed.clear();
+            self.batch.whole().changes.truncate(changes);
+            self.batch.whole().scrubbed.clear();
             return Err(error);
         }
         outcome

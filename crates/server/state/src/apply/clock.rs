@@ -78,7 +78,7 @@ impl Tx<'_, State> {
             let mut seal = seal.clone();
             if let Openers::Keepers(keepers) = &mut seal.openers {
                 keepers.consents.clear();
-                self.identities().put_break_glass(*account, seal);
+                self.identities().put_break_glass((*account, seal));
             }
         }
     }

@@ -20,7 +20,7 @@ impl Tx<'_, State> {
                 None => self.certificates().separate_approvers(rule),
             }
         }
-        self.identities().put_approval_rule(rule);
+        self.identities().put_approval_rule(rule.cloned());
         self.identities().end_approvals(crate::outcome::VoidCause::RuleChanged);
         DONE
     }

@@ -5,16 +5,12 @@ use std::sync::Arc;
 use keyward_model::{ErrorCode, KmsError, RegionVersion, Timestamp};
 
 use crate::backups::journal::{BackupCommand, Journal, JournalEntry};
-use crate::backups::{META_JOURNAL, META_LAST_BACKUP, META_RETENTIONS, META_STORES};
 use crate::cluster::recovery_key::RecoveryKey;
 use crate::cluster::rows::RegionFacts;
-use crate::cluster::{META_CLOCK, META_COUNTERS};
 use crate::command::Command;
 use crate::command::envelope::Envelope;
 use crate::ids::HistoryId;
-use crate::keys::META_KEY_USES_SINCE;
 use crate::outcome::{DONE, Outcome, Reply};
-use crate::records::META_USAGE;
 use crate::records::authors::AuthoredChange;
 use crate::state::State;
 use crate::store::{Change, Table};
@@ -24,12 +20,9 @@ use crate::tx::Tx;
 /// Some rows can wait longer than the rest of their table.
 fn urgency(table: Table, key: &[u8]) -> Urgency {
     match (table, key) {
-        (Table::Meta, META_JOURNAL | META_USAGE | META_CLOCK)
-        | (Table::Meta, META_LAST_BACKUP | META_RETENTIONS) => Urgency::Later,
-        (Table::Meta, META_COUNTERS | META_KEY_USES_SINCE | META_STORES)
         // A session, which a restore ends anyway.
-        | (Table::AccessKeys, [b'A', b'S', b'I', b'A', ..]) => Urgency::WithOthers,
-        _ => table.urgency(),
+        (Table::AccessKeys, [b'A', b'S', b'I', b'A', ..]) => Urgency::WithOthers,
+        _ => table.declaration_of(key).urgency,
     }
 }
 
@@ -74,7 +67,7 @@ impl Tx<'_, State> {
         author: Option<AuthoredChange>,
     ) {
         let scrubbed: Vec<_> =
-            self.batch.scrubbed.drain(..).map(|id| id.bytes().to_vec()).collect();
+            self.batch.whole().scrubbed.drain(..).map(|id| id.bytes().to_vec()).collect();
         let facts = self.state.region.clone();
         let Some(facts) = facts.filter(|it| it.version >= RegionVersion::JOURNAL) else { return };
         let number = self.state.journal().changes.total + 1;

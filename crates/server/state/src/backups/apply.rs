@@ -4,21 +4,15 @@ use std::sync::Arc;
 
 use keyward_model::{KeyId, KeyMaterialId, RegionVersion, Timestamp};
 
-use super::META_JOURNAL;
 use super::journal::{
     Confirmation, ENTRIES_KEPT, Journal, JournalEntry, JournalPosition, WaitingMaterial,
 };
 use crate::backups::BackupsPart;
-use crate::codec;
-use crate::store::Table;
+use crate::backups::journal::{JournalTable, WaitingMaterialsTable};
 use crate::tx::Tx;
 
 /// The length of [`Journal::restored`].
 const RESTORED_MAX: usize = 256;
-
-fn waiting_row(row: &WaitingMaterial) -> Vec<u8> {
-    codec::row_key(&(row.key, row.material))
-}
 
 impl Tx<'_, BackupsPart> {
     /// Makes the running command a change that jobs store without delay. Returns its number.
@@ -53,7 +47,7 @@ impl Tx<'_, BackupsPart> {
 
     fn release_materials(&mut self, stored: u64) {
         for row in self.state.waiting.clone().values().filter(|row| row.change <= stored) {
-            self.batch.delete(Table::WaitingMaterials, waiting_row(row));
+            self.batch.delete::<WaitingMaterialsTable>(&(row.key, row.material));
             self.state.waiting.remove_mut(&(row.key, row.material));
         }
     }
@@ -84,20 +78,10 @@ impl Tx<'_, BackupsPart> {
         }
     }
 
-    pub(crate) fn put_journal(&mut self, journal: Journal) {
-        self.batch.put(Table::Meta, META_JOURNAL, codec::encode(&journal));
-        self.state.journal = Arc::new(journal);
-    }
-
-    pub(crate) fn put_waiting(&mut self, row: WaitingMaterial) {
-        self.batch.put(Table::WaitingMaterials, waiting_row(&row), codec::encode(&row));
-        self.state.waiting.insert_mut((row.key, row.material), row);
-    }
-
     pub(crate) fn put_journal_entry(&mut self, number: u64, entry: &JournalEntry) {
-        self.batch.put(Table::Journal, number.to_be_bytes(), codec::encode(entry));
+        self.batch.put_at::<JournalTable>(&number, entry);
         if number > ENTRIES_KEPT {
-            self.batch.delete(Table::Journal, (number - ENTRIES_KEPT).to_be_bytes());
+            self.batch.delete::<JournalTable>(&(number - ENTRIES_KEPT));
         }
     }
 

@@ -4,20 +4,20 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::sync::Arc;
 
 use keyward_model::{KeyId, KeyMaterialId, Timestamp};
-use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::META_JOURNAL;
 use super::reports::Retention;
 use super::stores::StoreRecord;
 use crate::backups::BackupsPart;
-use crate::cluster::{META_CLOCK, META_TIME};
+use crate::cluster::clock::{TIME_ROWS, read_time};
 use crate::codec;
 use crate::ids::CallId;
 use crate::records::authors::AuthoredChange;
 use crate::store::{StoreSnapshot, Table};
+use crate::tables::{Schema, big_endian, encoded, meta_row, table};
 
 /// The number of entries that are kept. A job that is further behind takes a snapshot.
 pub(super) const ENTRIES_KEPT: u64 = 16_384;
@@ -100,6 +100,11 @@ pub struct Journal {
     pub(crate) stamp: Timestamp,
 }
 
+meta_row! {
+    JournalRow: "journal" in backups::BackupsPart, since JOURNAL, backup Later;
+    fn put_journal(Journal) = |part, row| part.journal = Arc::new(row)
+}
+
 /// One change.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct JournalEntry {
@@ -115,6 +120,13 @@ pub(crate) struct JournalEntry {
     pub author: Option<AuthoredChange>,
 }
 
+table! {
+    /// The names of the rows that the latest changes wrote. They are never loaded into memory.
+    JournalTable: Journal = 31, "journal" in backups::BackupsPart, since JOURNAL,
+    backup Later, restore Omits, link Ignores, budget Ignores;
+    row JournalEntry, key u64 as big_endian;
+}
+
 /// Material that encrypts and signs nothing until a job has stored a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct WaitingMaterial {
@@ -122,6 +134,16 @@ pub(crate) struct WaitingMaterial {
     pub key: KeyId,
     pub material: KeyMaterialId,
     pub change: u64,
+}
+
+table! {
+    /// Key materials that wait for their backup.
+    WaitingMaterialsTable: WaitingMaterials = 32, "waiting_materials" in backups::BackupsPart, since JOURNAL,
+    backup Later, restore Omits, link Changes, budget Ignores;
+    row WaitingMaterial, key (KeyId, KeyMaterialId) as encoded;
+    key_of |row| (row.key, row.material);
+    index |part, row| part.waiting.insert_mut((row.key, row.material), row);
+    fn put_waiting;
 }
 
 /// What the journal says about a position that a job has stored.
@@ -186,22 +208,10 @@ pub struct ChangedRows {
     pub rows: BTreeMap<(Table, Vec<u8>), Option<Vec<u8>>>,
 }
 
-fn read_row<T: DeserializeOwned>(
-    rows: &dyn StoreSnapshot,
-    table: Table,
-    key: &[u8],
-) -> io::Result<Option<T>> {
-    rows.get(table, key)?.map(|bytes| codec::decode(&bytes).map_err(io::Error::other)).transpose()
-}
-
-fn read_entry(rows: &dyn StoreSnapshot, number: u64) -> io::Result<Option<JournalEntry>> {
-    read_row(rows, Table::Journal, &number.to_be_bytes())
-}
-
 impl Journal {
     /// Reads the end of the journal from the rows of a state.
     pub fn read(rows: &dyn StoreSnapshot) -> io::Result<Self> {
-        Ok(read_row(rows, Table::Meta, META_JOURNAL)?.unwrap_or_default())
+        Ok(JournalRow::read(rows, &())?.unwrap_or_default())
     }
 
     /// Returns the position after the last change. Its number is zero before Region version 11.
@@ -213,11 +223,11 @@ impl Journal {
     /// Looks for a position in the rows of a state.
     pub fn look_up(rows: &dyn StoreSnapshot, position: JournalPosition) -> io::Result<Lookup> {
         let JournalPosition { number, mark } = position;
-        Ok(match read_entry(rows, number)? {
+        Ok(match JournalTable::read(rows, &number)? {
             Some(entry) if entry.mark == mark => {
-                let next = match read_entry(rows, number + 1)? {
+                let next = match JournalTable::read(rows, &(number + 1))? {
                     Some(next) => next.made,
-                    None => read_row(rows, Table::Meta, META_TIME)?.unwrap_or(entry.made),
+                    None => read_time(rows)?.unwrap_or(entry.made),
                 };
                 Lookup::Passed(Confirmation { changes: number, materials: entry.materials, next })
             }
@@ -239,14 +249,14 @@ impl Journal {
             return Ok(None);
         }
         let mut changed = ChangedRows { marks: vec![after.mark], rows: BTreeMap::new() };
-        for key in [META_TIME, META_CLOCK, META_JOURNAL] {
+        for key in TIME_ROWS.into_iter().chain([JournalRow::DECLARATION.kind]).map(str::as_bytes) {
             if let Some(value) = rows.get(Table::Meta, key)? {
                 changed.rows.insert((Table::Meta, key.to_vec()), Some(value));
             }
         }
         let mut bytes = 0;
         for number in after.number + 1..=journal.changes.total {
-            let Some(entry) = read_entry(rows, number)? else { return Ok(None) };
+            let Some(entry) = JournalTable::read(rows, &number)? else { return Ok(None) };
             changed.marks.push(entry.mark);
             if let Some(author) = &entry.author {
                 let row = codec::encode(author);

@@ -5,17 +5,18 @@
 //! numbers of changes, but they need a start, and so begin another stretch. So a state has a change if it has
 //! its stretch, up to its number.
 
+use std::io;
 use std::sync::Arc;
 
 use keyward_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::META_LINEAGE;
 use super::journal::JournalPosition;
 use crate::backups::BackupsPart;
 use crate::codec;
 use crate::ids::HistoryId;
-use crate::store::Table;
+use crate::store::StoreSnapshot;
+use crate::tables::{Schema, meta_row};
 use crate::tx::Tx;
 
 /// The length of each list of stretches. The last stretch of each history stays longest.
@@ -116,6 +117,15 @@ pub struct StateLineage {
     merged: Vec<Stretch>,
     /// How far restores have read the trails of lost nodes, and acted on them.
     trail_ends: Vec<TrailEnd>,
+}
+
+pub(crate) fn read_lineage(rows: &dyn StoreSnapshot) -> io::Result<Option<StateLineage>> {
+    LineageRow::read(rows, &())
+}
+
+meta_row! {
+    LineageRow: "lineage" in backups::BackupsPart, since STORE_RECORDS, backup AtOnce;
+    fn put_lineage(StateLineage) = |part, row| part.lineage = Some(Arc::new(row))
 }
 
 fn thin(stretches: &mut Vec<Stretch>) {
@@ -276,11 +286,6 @@ impl Tx<'_, BackupsPart> {
         }
         lineage.trail_ends.drain(..lineage.trail_ends.len().saturating_sub(TRAIL_ENDS_MAX));
         self.put_lineage(lineage);
-    }
-
-    pub(crate) fn put_lineage(&mut self, lineage: StateLineage) {
-        self.batch.put(Table::Meta, META_LINEAGE, codec::encode(&lineage));
-        self.state.lineage = Some(Arc::new(lineage));
     }
 }
 

@@ -6,11 +6,10 @@ use std::sync::Arc;
 use keyward_model::{PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{META_LAST_BACKUP, META_RETENTIONS};
 use crate::backups::BackupsPart;
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// The most stores whose retention is known. A further one replaces the one that was silent longest.
@@ -36,6 +35,11 @@ pub struct BackupRecord {
     pub audit_copied: Option<Timestamp>,
 }
 
+meta_row! {
+    LastBackupRow: "last_backup" in backups::BackupsPart, since RECOVERY_KEYS, backup Later;
+    fn put_last_backup(BackupRecord) = |part, row| part.last_backup = Some(Arc::new(row))
+}
+
 /// What a store keeps, as its job reports it. The times are those of the wall clock.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Retention {
@@ -47,6 +51,11 @@ pub struct Retention {
     /// For how many milliseconds a snapshot stays. `None` if that is not known, or if some stay until
     /// a person deletes them.
     pub kept_ms: Option<i64>,
+}
+
+meta_row! {
+    RetentionsRow: "retentions" in backups::BackupsPart, since JOURNAL, backup Later;
+    fn put_retentions(BTreeMap<String, Retention>) = |part, row| part.retentions = Arc::new(row)
 }
 
 /// Whether the backup stores hold a deleted key.
@@ -89,20 +98,10 @@ impl Tx<'_, BackupsPart> {
         self.put_retentions(all);
     }
 
-    pub(crate) fn put_retentions(&mut self, all: BTreeMap<String, Retention>) {
-        self.batch.put(Table::Meta, META_RETENTIONS, codec::encode(&all));
-        self.state.retentions = Arc::new(all);
-    }
-
     pub(crate) fn record_backup(&mut self, record: &BackupRecord) -> Outcome {
         let earlier = self.state.last_backup.as_ref().and_then(|last| last.audit_copied);
         let audit_copied = record.audit_copied.or(earlier);
         self.put_last_backup(BackupRecord { audit_copied, ..record.clone() });
         DONE
-    }
-
-    pub(crate) fn put_last_backup(&mut self, record: BackupRecord) {
-        self.batch.put(Table::Meta, META_LAST_BACKUP, codec::encode(&record));
-        self.state.last_backup = Some(Arc::new(record));
     }
 }

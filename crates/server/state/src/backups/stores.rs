@@ -7,13 +7,12 @@ use std::sync::Arc;
 use keyward_model::PrincipalArn;
 use serde::{Deserialize, Serialize};
 
-use super::META_STORES;
 use super::journal::JournalPosition;
 use super::lineage::Place;
 use crate::backups::BackupsPart;
 use crate::codec;
 use crate::ids::HistoryId;
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// The most records. A further one replaces the one that was unchanged longest.
@@ -33,6 +32,11 @@ pub struct StoreRecord {
     pub is_lost: bool,
     /// The ends of other histories that the Region lacked, with the names of their snapshots.
     pub unmerged: Vec<(String, Place)>,
+}
+
+meta_row! {
+    BackupStoresRow: "backup_stores" in backups::BackupsPart, since STORE_RECORDS, backup WithOthers;
+    fn put_store_records(Vec<StoreRecord>) = |part, row| part.stores = Arc::new(row)
 }
 
 impl BackupsPart {
@@ -83,10 +87,5 @@ impl Tx<'_, BackupsPart> {
         let mut all = self.state.store_records().to_vec();
         all.retain(|it| it.store != store);
         self.put_store_records(all);
-    }
-
-    pub(crate) fn put_store_records(&mut self, all: Vec<StoreRecord>) {
-        self.batch.put(Table::Meta, META_STORES, codec::encode(&all));
-        self.state.stores = Arc::new(all);
     }
 }

@@ -10,11 +10,10 @@ use keyward_model::limits::{
 use keyward_model::{AccountId, KmsError, RegionVersion};
 use serde::{Deserialize, Serialize};
 
-use super::META_BUDGETS;
 use crate::budgets::BudgetsPart;
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// Whose rows a budget limits.
@@ -43,6 +42,11 @@ impl fmt::Display for BudgetScope {
 pub(crate) struct Budgets {
     #[serde(with = "codec::Requires::<5>")]
     pub(crate) bytes: BTreeMap<BudgetScope, u64>,
+}
+
+meta_row! {
+    BudgetsRow: "budgets" in budgets::BudgetsPart, since GUARDS, backup AtOnce;
+    fn put_budgets(Budgets) = |part, row| part.limits = Arc::new(row)
 }
 
 /// A budget and its use, in bytes.
@@ -153,10 +157,5 @@ impl Tx<'_, BudgetsPart> {
         };
         self.put_budgets(budgets);
         DONE
-    }
-
-    pub(crate) fn put_budgets(&mut self, budgets: Budgets) {
-        self.batch.put(Table::Meta, META_BUDGETS, codec::encode(&budgets));
-        self.state.limits = Arc::new(budgets);
     }
 }

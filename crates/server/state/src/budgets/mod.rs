@@ -4,18 +4,14 @@ mod footprint;
 pub(crate) mod limits;
 pub(crate) mod sizes;
 
-use std::io;
 use std::sync::Arc;
 
 use self::footprint::Footprint;
 use self::limits::Budgets;
-pub use self::limits::{BudgetScope, BudgetUse};
 use crate::invariants::Found;
-use crate::load::load_meta;
-use crate::store::Store;
+use crate::tables::{Declaration, Schema};
 
-/// Key of the row with the budgets.
-const META_BUDGETS: &[u8] = b"budgets";
+pub use self::limits::{BudgetScope, BudgetUse};
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -26,10 +22,8 @@ pub struct BudgetsPart {
     pub(crate) footprint: Footprint,
 }
 
-pub(crate) fn load(state: &mut BudgetsPart, store: &dyn Store) -> io::Result<()> {
-    state.limits = load_meta(store, META_BUDGETS)?.unwrap_or_default();
-    Ok(())
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[limits::BudgetsRow::DECLARATION];
 
 pub(crate) fn check(state: &BudgetsPart, found: &mut Found) {
     let footprint = &state.footprint;

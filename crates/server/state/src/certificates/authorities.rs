@@ -13,12 +13,10 @@ use keyward_model::{ErrorCode, KmsError, RegionVersion};
 
 use super::rows::{AuthorityHolders, OutsideAuthority};
 use crate::certificates::CertificatesPart;
-use crate::codec;
 use crate::identities::holders::Holders;
 use crate::ids::{Fingerprint, HomeId};
 use crate::links::feed::FeedRef;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 impl CertificatesPart {
@@ -140,11 +138,5 @@ impl Tx<'_, CertificatesPart> {
         if known.as_ref() != Some(&row) {
             self.publish_authority(row);
         }
-    }
-
-    pub(crate) fn put_authority(&mut self, row: OutsideAuthority) {
-        let slot = codec::row_key(&(row.fingerprint, row.home_id));
-        self.batch.put(Table::Authorities, slot, codec::encode(&row));
-        self.state.index_authority(Arc::new(row));
     }
 }

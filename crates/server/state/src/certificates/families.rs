@@ -9,6 +9,7 @@ use crate::certificates::CertificatesPart;
 use crate::codec;
 use crate::identities::holders::Holders;
 use crate::identities::rows::Principal;
+use crate::tables::{encoded, table};
 
 /// Where a family comes from. The row stays while a certificate of the family is on record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -25,6 +26,16 @@ pub struct CertificateFamily {
     /// Who could hold its certificates. Empty if the family began before Region version 5.
     #[serde(with = "codec::Since::<5>")]
     pub holders: Holders,
+}
+
+table! {
+    /// Where the certificates of principals come from.
+    CertificateFamiliesTable: CertificateFamilies = 27, "certificate_families" in certificates::CertificatesPart, since CERTIFICATE_FAMILIES,
+    backup AtOnce, restore Changes, link Ignores, budget Ignores;
+    row CertificateFamily, key (PrincipalArn, Vec<u8>) as encoded;
+    key_of |family| (family.principal.clone(), family.serial.clone());
+    index |part, family| part.index_certificate_family(family);
+    fn put_family;
 }
 
 impl CertificatesPart {

@@ -6,21 +6,17 @@
 //! certificate in the part `cluster`.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use keyward_model::limits::FORMER_AUTHORITIES_MAX;
 use keyward_model::{KmsError, Region, RegionVersion, Timestamp};
 use keyward_sealed::SealedToken;
 
-use super::META_FORMER_AUTHORITIES;
 use super::rows::FormerAuthority;
 use crate::certificates::CertificatesPart;
 use crate::cluster::rows::RegionFacts;
-use crate::codec;
 use crate::links::bounds::check_authority_size;
 use crate::links::rows::PeerRegion;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 /// How long a replaced authority is kept: as long as the longest certificate of a caller is valid.
@@ -119,13 +115,5 @@ impl Tx<'_, CertificatesPart> {
         let surplus = former.len().saturating_sub(FORMER_AUTHORITIES_MAX);
         former.drain(..surplus);
         self.put_former_authorities(all);
-    }
-
-    pub(crate) fn put_former_authorities(
-        &mut self,
-        former: BTreeMap<[u8; 16], Vec<FormerAuthority>>,
-    ) {
-        self.batch.put(Table::Meta, META_FORMER_AUTHORITIES, codec::encode(&former));
-        self.state.former_authorities = Arc::new(former);
     }
 }

@@ -7,14 +7,13 @@ use keyward_model::{EntityKind, ErrorCode, KmsError, PrincipalArn, RegionVersion
 
 use super::families::CertificateFamily;
 use crate::certificates::CertificatesPart;
-use crate::codec;
+use crate::certificates::families::CertificateFamiliesTable;
 use crate::identities::built_in::policies_of_kinds;
 use crate::identities::entity::Entity;
 use crate::identities::holders::Holders;
 use crate::identities::rows::{CertificateRecord, Principal, PrincipalKinds};
 use crate::identities::service_scope::ServiceScope;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 impl Tx<'_, CertificatesPart> {
@@ -39,12 +38,6 @@ impl Tx<'_, CertificatesPart> {
             holders: holders.clone(),
         });
         DONE
-    }
-
-    pub(super) fn put_family(&mut self, family: CertificateFamily) {
-        let row = codec::row_key(&(&family.principal, &family.serial));
-        self.batch.put(Table::CertificateFamilies, row, codec::encode(&family));
-        self.state.index_certificate_family(family);
     }
 
     pub(crate) fn add_certificate(
@@ -144,7 +137,7 @@ impl Tx<'_, CertificatesPart> {
             .map(|family| (family.principal.clone(), family.serial.clone()))
             .collect();
         for slot in ended {
-            self.batch.delete(Table::CertificateFamilies, codec::row_key(&slot));
+            self.batch.delete::<CertificateFamiliesTable>(&slot);
             self.state.families.remove_mut(&slot);
         }
     }

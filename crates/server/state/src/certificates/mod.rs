@@ -9,21 +9,17 @@ mod queries;
 pub(crate) mod rows;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::PrincipalArn;
 use rpds::RedBlackTreeMapSync;
 
-pub use self::families::CertificateFamily;
-pub use self::rows::{AuthorityHolders, FormerAuthority, OutsideAuthority};
 use crate::ids::Fingerprint;
 use crate::invariants::Found;
-use crate::load::{load_meta, load_table};
-use crate::store::{Store, Table};
+use crate::tables::{Declaration, Schema};
 
-/// Key of the row with the replaced certificate authorities.
-const META_FORMER_AUTHORITIES: &[u8] = b"former_authorities";
+pub use self::families::CertificateFamily;
+pub use self::rows::{AuthorityHolders, FormerAuthority, OutsideAuthority};
 
 /// Outside authorities by fingerprint and the id of the Region that added them.
 ///
@@ -55,11 +51,12 @@ impl CertificatesPart {
     }
 }
 
-pub(crate) fn load(state: &mut CertificatesPart, store: &dyn Store) -> io::Result<()> {
-    state.former_authorities = load_meta(store, META_FORMER_AUTHORITIES)?.unwrap_or_default();
-    load_table(store, Table::CertificateFamilies, |row| state.index_certificate_family(row))?;
-    load_table(store, Table::Authorities, |row| state.index_authority(Arc::new(row)))
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[
+    rows::FormerAuthoritiesRow::DECLARATION,
+    families::CertificateFamiliesTable::DECLARATION,
+    rows::AuthoritiesTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &CertificatesPart, found: &mut Found) {
     for (arn, _) in state.families.keys() {

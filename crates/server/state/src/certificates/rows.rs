@@ -1,6 +1,7 @@
 //! The rows of certificate authorities.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_sealed::SealedToken;
@@ -8,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::identities::holders::Holders;
 use crate::identities::rows::{DisableCount, is_disabled};
-use crate::ids::{Fingerprint, HistoryId};
+use crate::ids::{Fingerprint, HistoryId, HomeId};
+use crate::tables::{encoded, meta_row, table};
 
 /// A certificate authority outside of Keyward, whose certificates principals may present. It
 /// belongs to the Region whose operator added it, and certifies the principals of that Region
@@ -37,6 +39,16 @@ pub struct OutsideAuthority {
     pub holders: AuthorityHolders,
 }
 
+table! {
+    /// Outside authorities.
+    AuthoritiesTable: Authorities = 16, "authorities" in certificates::CertificatesPart, since OLDEST,
+    backup AtOnce, restore Changes, link Sends, budget Ignores;
+    row OutsideAuthority, key (Fingerprint, HomeId) as encoded;
+    key_of |row| (row.fingerprint, row.home_id);
+    index |part, row| part.index_authority(Arc::new(row));
+    fn put_authority;
+}
+
 impl OutsideAuthority {
     /// Whether the authority is trusted: no Region has removed it since it was last added.
     #[must_use]
@@ -57,6 +69,12 @@ pub struct FormerAuthority {
     pub private_key: Option<SealedToken>,
     /// When the authority was replaced.
     pub replaced: Timestamp,
+}
+
+meta_row! {
+    FormerAuthoritiesRow: "former_authorities" in certificates::CertificatesPart, since OLDEST, backup AtOnce;
+    fn put_former_authorities(BTreeMap<[u8; 16], Vec<FormerAuthority>>) =
+        |part, row| part.former_authorities = Arc::new(row)
 }
 
 /// Who could hold the certificates of an outside authority. Other Regions do not receive this.

@@ -3,17 +3,18 @@
 //! A *date* is Region time. It decides what has expired or is due, and can return across a gap. A
 //! *stamp* orders changes, and never goes back. The two are equal, except for a while after a return.
 
+use std::io;
 use std::sync::Arc;
 
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::rows::Purpose;
-use super::{META_CLOCK, META_OFFSET, META_TIME};
 use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::outcome::{Outcome, Reply};
-use crate::store::Table;
+use crate::store::StoreSnapshot;
+use crate::tables::{Schema, meta_row};
 use crate::tx::{Tx, Uses};
 
 /// How long a gap is in doubt: the shortest waiting period of KMS.
@@ -50,6 +51,11 @@ pub struct Clock {
     pub(crate) earlier: Vec<Gap>,
 }
 
+meta_row! {
+    ClockRow: "clock" in cluster::ClusterPart, since JOURNAL, backup Later;
+    fn put_clock(Clock) = |part, row| part.rows.clock = Arc::new(row)
+}
+
 /// The commands about Region time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeCommand {
@@ -59,6 +65,16 @@ pub enum TimeCommand {
     Return,
     /// An operator says that Region time is so many milliseconds ahead. This replaces all gaps.
     Lead(i64),
+}
+
+meta_row! {
+    TimeRow: "time" in cluster::ClusterPart, since OLDEST, backup AtOnce;
+    fn put_time(Timestamp) = |part, row| part.rows.time = row
+}
+
+meta_row! {
+    ClockOffsetRow: "clock_offset" in cluster::ClusterPart, since OLDEST, backup AtOnce;
+    fn put_clock_offset(i64) = |part, row| part.rows.clock_offset_ms = row
 }
 
 impl Clock {
@@ -160,6 +176,13 @@ impl ClusterPart {
     }
 }
 
+/// The rows of `meta` that have Region time.
+pub(crate) const TIME_ROWS: [&str; 2] = [TimeRow::DECLARATION.kind, ClockRow::DECLARATION.kind];
+
+pub(crate) fn read_time(rows: &dyn StoreSnapshot) -> io::Result<Option<Timestamp>> {
+    TimeRow::read(rows, &())
+}
+
 impl<P: Uses<ClusterPart>> Tx<'_, P> {
     /// Returns the date of this command.
     pub(crate) fn date(&self) -> Timestamp {
@@ -175,11 +198,6 @@ impl Tx<'_, ClusterPart> {
             clock.returned = (date < stamp).then_some(date);
             self.put_clock(clock);
         }
-    }
-
-    pub(crate) fn put_clock(&mut self, clock: Clock) {
-        self.batch.put(Table::Meta, META_CLOCK, codec::encode(&clock));
-        self.state.rows.clock = Arc::new(clock);
     }
 
     pub(crate) fn advance_clock(&mut self, milliseconds: i64) -> Outcome {
@@ -205,16 +223,6 @@ impl Tx<'_, ClusterPart> {
         let later = |time: Timestamp| Timestamp(time.0.saturating_add(moved));
         self.put_times(later(self.state.date()), later(self.state.time));
         Ok(Reply::ClockOffset(offset))
-    }
-
-    pub(crate) fn put_time(&mut self, time: Timestamp) {
-        self.batch.put(Table::Meta, META_TIME, codec::encode(&time));
-        self.state.rows.time = time;
-    }
-
-    pub(crate) fn put_clock_offset(&mut self, milliseconds: i64) {
-        self.batch.put(Table::Meta, META_OFFSET, codec::encode(&milliseconds));
-        self.state.rows.clock_offset_ms = milliseconds;
     }
 }
 

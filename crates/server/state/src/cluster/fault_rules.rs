@@ -7,11 +7,10 @@ use keyward_model::limits::{CLOCK_OFFSET_MAX_MS, FAULT_RULES_MAX};
 use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::META_FAULT_RULES;
 use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::outcome::{Outcome, Reply};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// What happens to a call that a rule selects.
@@ -97,6 +96,11 @@ pub struct FaultRules {
     all: Vec<Arc<FaultRule>>,
 }
 
+meta_row! {
+    FaultRulesRow: "fault_rules" in cluster::ClusterPart, since FAULT_RULES, backup AtOnce;
+    fn put_fault_rules(FaultRules) = |part, row| part.rows.fault_rules = Arc::new(row)
+}
+
 impl FaultRules {
     /// Returns whether there is certainly no active rule.
     #[must_use]
@@ -136,18 +140,13 @@ impl Tx<'_, ClusterPart> {
         }
         Ok(Reply::Done)
     }
-
-    pub(crate) fn put_fault_rules(&mut self, rules: FaultRules) {
-        self.batch.put(Table::Meta, META_FAULT_RULES, codec::encode(&rules));
-        self.state.rows.fault_rules = Arc::new(rules);
-    }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::cluster::clock::TimeCommand;
-    use crate::state::State;
+
     use crate::store::Batch;
 
     #[test]

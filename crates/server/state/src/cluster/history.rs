@@ -6,12 +6,9 @@ use std::sync::Arc;
 use keyward_model::{KeyId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{META_HISTORY, META_HISTORY_START};
 use crate::cluster::ClusterPart;
-use crate::codec;
 use crate::ids::HistoryId;
-use crate::store::Table;
-use crate::tx::Tx;
+use crate::tables::meta_row;
 
 /// Why a Region has begun a new history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +21,11 @@ pub enum HistoryCause {
     Recovery,
     /// A linked Region had changes that this Region's disks lack.
     OldDisks,
+}
+
+meta_row! {
+    HistoryRow: "history" in cluster::ClusterPart, since OLDEST, backup AtOnce;
+    fn put_history_id(HistoryId) = |part, row| part.rows.history = Some(row)
 }
 
 impl HistoryCause {
@@ -57,22 +59,15 @@ pub struct HistoryStart {
     pub parent: Option<(HistoryId, Timestamp)>,
 }
 
+meta_row! {
+    HistoryStartRow: "history_start" in cluster::ClusterPart, since HISTORIES, backup AtOnce;
+    fn put_history_start(HistoryStart) = |part, row| part.rows.history_start = Some(Arc::new(row))
+}
+
 impl ClusterPart {
     /// Returns whether the Region is a copy that was restored only to test a backup.
     #[must_use]
     pub fn is_rehearsal(&self) -> bool {
         self.history_start.as_ref().is_some_and(|start| start.cause == HistoryCause::Rehearsal)
-    }
-}
-
-impl Tx<'_, ClusterPart> {
-    pub(crate) fn put_history_start(&mut self, start: HistoryStart) {
-        self.batch.put(Table::Meta, META_HISTORY_START, codec::encode(&start));
-        self.state.rows.history_start = Some(Arc::new(start));
-    }
-
-    pub(crate) fn put_history_id(&mut self, history: [u8; 16]) {
-        self.batch.put(Table::Meta, META_HISTORY, codec::encode(&history));
-        self.state.rows.history = Some(history);
     }
 }

@@ -1,18 +1,11 @@
 //! What a Region begins with, and the row of its facts.
 
-use std::sync::Arc;
-
 use keyward_model::{NodeId, PrincipalArn, Region, RegionVersion, Timestamp};
 use keyward_sealed::{RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
-use super::META_REGION;
-use super::rows::{Purpose, RegionFacts, Timers};
-use crate::cluster::ClusterPart;
-use crate::codec;
+use super::rows::{Purpose, Timers};
 use crate::ids::Fingerprint;
-use crate::store::Table;
-use crate::tx::Tx;
 
 /// The basic facts and the first rows of a new Region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -48,11 +41,4 @@ pub struct Initialization {
     /// The public part of the recovery key.
     #[serde(with = "crate::codec::Since::<7>")]
     pub recovery_key: Option<Vec<u8>>,
-}
-
-impl Tx<'_, ClusterPart> {
-    pub(crate) fn put_region(&mut self, facts: RegionFacts) {
-        self.batch.put(Table::Meta, META_REGION, codec::encode(&facts));
-        self.state.rows.region = Some(Arc::new(facts));
-    }
 }

@@ -6,18 +6,22 @@ use std::sync::Arc;
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason, RegionVersion, Timestamp};
 
 use super::rows::{DiskCounter, Invitation, InvitationId, RegionFacts};
-use super::{META_COUNTERS, META_LOST};
 use crate::cluster::ClusterPart;
-use crate::codec;
+use crate::cluster::rows::InvitationsTable;
 use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome, Reply};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// The most invitations, including used and expired ones.
 const INVITATIONS_MAX: usize = 1000;
 /// How long an expired invitation is kept, so that a late node learns why it is rejected.
 const INVITATION_KEPT_MS: i64 = 7 * Timestamp::DAY_MS;
+
+meta_row! {
+    LostRow: "lost" in cluster::ClusterPart, since OLDEST, backup AtOnce;
+    fn put_lost(BTreeMap<NodeId, String>) = |part, row| part.rows.lost = Arc::new(row)
+}
 
 impl Tx<'_, ClusterPart> {
     pub(crate) fn invite(&mut self, id: InvitationId, valid_ms: i64, by: &PrincipalArn) -> Outcome {
@@ -146,23 +150,8 @@ impl Tx<'_, ClusterPart> {
         }
     }
 
-    pub(crate) fn put_invitation(&mut self, invitation: Invitation) {
-        self.batch.put(Table::Invitations, invitation.id, codec::encode(&invitation));
-        Arc::make_mut(&mut self.state.rows.invitations).insert(invitation.id, invitation);
-    }
-
     fn remove_invitation(&mut self, id: &InvitationId) {
-        self.batch.delete(Table::Invitations, *id);
+        self.batch.delete::<InvitationsTable>(id);
         Arc::make_mut(&mut self.state.rows.invitations).remove(id);
-    }
-
-    pub(crate) fn put_counters(&mut self, counters: BTreeMap<NodeId, DiskCounter>) {
-        self.batch.put(Table::Meta, META_COUNTERS, codec::encode(&counters));
-        self.state.rows.counters = Arc::new(counters);
-    }
-
-    pub(crate) fn put_lost(&mut self, lost: BTreeMap<NodeId, String>) {
-        self.batch.put(Table::Meta, META_LOST, codec::encode(&lost));
-        self.state.rows.lost = Arc::new(lost);
     }
 }

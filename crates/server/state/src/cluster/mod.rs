@@ -14,11 +14,13 @@ pub(crate) mod rows;
 mod version;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::{DomainKeyId, NodeId, Timestamp};
 use keyward_sealed::RootId;
+
+use crate::invariants::Found;
+use crate::tables::{Declaration, Schema};
 
 pub use self::clock::{Clock, TimeCommand};
 pub use self::fault_rules::{FaultEffect, FaultRule, FaultRules};
@@ -31,34 +33,6 @@ pub use self::rows::{
     DiskCounter, DomainKey, Invitation, InvitationId, NodeCertificate, Purpose, RegionFacts, Root,
     Timers,
 };
-use crate::invariants::Found;
-use crate::load::{load_meta, load_table};
-use crate::store::{Store, Table};
-
-/// Key of the [`RegionFacts`] row. All these keys are in the table `meta`.
-pub(crate) const META_REGION: &[u8] = b"region";
-/// Key of the row with Region time.
-pub(crate) const META_TIME: &[u8] = b"time";
-/// Key of the row with the gaps of Region time.
-pub(crate) const META_CLOCK: &[u8] = b"clock";
-/// Key of the row with the offset by which the clock was advanced.
-const META_OFFSET: &[u8] = b"clock_offset";
-/// Key of the row with the lost nodes.
-const META_LOST: &[u8] = b"lost";
-/// Key of the row with the id of the current history.
-pub(crate) const META_HISTORY: &[u8] = b"history";
-/// Key of the row that says how the current history began.
-const META_HISTORY_START: &[u8] = b"history_start";
-/// Key of the row with the disk counters of the nodes.
-pub(crate) const META_COUNTERS: &[u8] = b"counters";
-/// Key of the row with the registered certificates of the nodes.
-const META_NODE_CERTIFICATES: &[u8] = b"node_certificates";
-/// The fault rules.
-const META_FAULT_RULES: &[u8] = b"fault_rules";
-/// Key of the row with the admitted kinds of root.
-const META_ROOT_KINDS: &[u8] = b"root_kinds";
-/// Key of the row with the recovery key.
-pub(crate) const META_RECOVERY_KEY: &[u8] = b"recovery_key";
 
 /// The rows about the Region itself. They can be read as fields of [`crate::State`], such as `state.region`.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -120,30 +94,25 @@ impl ClusterPart {
     }
 }
 
-pub(crate) fn load(state: &mut ClusterPart, store: &dyn Store) -> io::Result<()> {
-    // This row comes first, because it has the schema of the Region's version.
-    state.rows.region = load_meta(store, META_REGION)?;
-    state.rows.time = load_meta(store, META_TIME)?.unwrap_or_default();
-    state.rows.clock = load_meta(store, META_CLOCK)?.unwrap_or_default();
-    state.rows.clock_offset_ms = load_meta(store, META_OFFSET)?.unwrap_or_default();
-    state.rows.counters = load_meta(store, META_COUNTERS)?.unwrap_or_default();
-    state.rows.lost = load_meta(store, META_LOST)?.unwrap_or_default();
-    state.rows.history = load_meta(store, META_HISTORY)?;
-    state.rows.history_start = load_meta(store, META_HISTORY_START)?;
-    state.rows.node_certificates = load_meta(store, META_NODE_CERTIFICATES)?.unwrap_or_default();
-    state.rows.recovery_key = load_meta(store, META_RECOVERY_KEY)?;
-    state.rows.root_kinds = load_meta(store, META_ROOT_KINDS)?.unwrap_or_default();
-    state.rows.fault_rules = load_meta(store, META_FAULT_RULES)?.unwrap_or_default();
-    load_table(store, Table::DomainKeys, |key: Arc<DomainKey>| {
-        Arc::make_mut(&mut state.rows.domain_keys).insert(key.sealed.id, key);
-    })?;
-    load_table(store, Table::Invitations, |invitation: Invitation| {
-        Arc::make_mut(&mut state.rows.invitations).insert(invitation.id, invitation);
-    })?;
-    load_table(store, Table::Roots, |root: Root| {
-        Arc::make_mut(&mut state.rows.roots).insert(root.id.clone(), root);
-    })
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+/// The first has the schema of the Region's version.
+pub(crate) const ROWS: &[Declaration] = &[
+    rows::RegionRow::DECLARATION,
+    clock::TimeRow::DECLARATION,
+    clock::ClockRow::DECLARATION,
+    clock::ClockOffsetRow::DECLARATION,
+    rows::CountersRow::DECLARATION,
+    members::LostRow::DECLARATION,
+    history::HistoryRow::DECLARATION,
+    history::HistoryStartRow::DECLARATION,
+    rows::NodeCertificatesRow::DECLARATION,
+    recovery_key::RecoveryKeyRow::DECLARATION,
+    root_kinds::RootKindsRow::DECLARATION,
+    fault_rules::FaultRulesRow::DECLARATION,
+    rows::DomainKeysTable::DECLARATION,
+    rows::InvitationsTable::DECLARATION,
+    rows::RootsTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &ClusterPart, found: &mut Found) {
     if let Some(facts) = &state.region {

@@ -1,18 +1,14 @@
 //! The public keys with which nodes have registered (`docs/decisions/0039-retired-nodes.md`).
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 
 use keyward_model::NodeId;
 use serde::{Deserialize, Serialize};
 
-use super::META_NODE_CERTIFICATES;
 use super::rows::NodeCertificate;
 use crate::cluster::ClusterPart;
-use crate::codec;
 use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 /// What identifies the public key of a node. A node keeps that key when it renews its certificate.
@@ -73,13 +69,5 @@ impl Tx<'_, ClusterPart> {
             certificates.remove(&node);
             self.put_node_certificates(certificates);
         }
-    }
-
-    pub(crate) fn put_node_certificates(
-        &mut self,
-        certificates: BTreeMap<NodeId, NodeCertificate>,
-    ) {
-        self.batch.put(Table::Meta, META_NODE_CERTIFICATES, codec::encode(&certificates));
-        self.state.rows.node_certificates = Arc::new(certificates);
     }
 }

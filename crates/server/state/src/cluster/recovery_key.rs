@@ -6,12 +6,10 @@ use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
-use super::META_RECOVERY_KEY;
 use super::rows::DomainKey;
 use crate::cluster::ClusterPart;
-use crate::codec;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// The key to which every snapshot is sealed, besides the roots.
@@ -27,6 +25,11 @@ pub struct RecoveryKey {
     /// The private key of that authority, sealed. It endorses the authority of each later snapshot,
     /// however often the Region has replaced its authority since.
     pub authority_key: SealedToken,
+}
+
+meta_row! {
+    RecoveryKeyRow: "recovery_key" in cluster::ClusterPart, since RECOVERY_KEYS, backup AtOnce;
+    fn put_recovery_key(RecoveryKey) = |part, row| part.rows.recovery_key = Some(Arc::new(row))
 }
 
 impl DomainKey {
@@ -72,13 +75,8 @@ impl Tx<'_, ClusterPart> {
 
     pub(crate) fn remove_recovery_key(&mut self, public_key: &[u8]) -> Outcome {
         if self.state.rows.recovery_key.take_if(|known| known.public_key == public_key).is_some() {
-            self.batch.delete(Table::Meta, META_RECOVERY_KEY);
+            self.batch.delete::<RecoveryKeyRow>(&());
         }
         DONE
-    }
-
-    pub(crate) fn put_recovery_key(&mut self, key: RecoveryKey) {
-        self.batch.put(Table::Meta, META_RECOVERY_KEY, codec::encode(&key));
-        self.state.rows.recovery_key = Some(Arc::new(key));
     }
 }

@@ -7,12 +7,10 @@ use std::sync::Arc;
 use keyward_model::KmsError;
 use serde::{Deserialize, Serialize};
 
-use super::META_ROOT_KINDS;
 use super::rows::Root;
 use crate::cluster::ClusterPart;
 use crate::codec;
-use crate::store::Table;
-use crate::tx::Tx;
+use crate::tables::meta_row;
 
 /// The kinds of root, each with its strength: a disk has the whole of a file root, and can have the passphrase
 /// too. The others need a device, a service or people.
@@ -24,6 +22,11 @@ const KINDS: [(&str, u8); 6] =
 pub struct RootKinds {
     #[serde(with = "codec::Requires::<18>")]
     names: BTreeSet<String>,
+}
+
+meta_row! {
+    RootKindsRow: "root_kinds" in cluster::ClusterPart, since NODE_FACTS, backup AtOnce;
+    fn put_root_kinds(RootKinds) = |part, row| part.rows.root_kinds = Arc::new(row)
 }
 
 impl RootKinds {
@@ -84,12 +87,5 @@ impl ClusterPart {
             true => strength(root) < needed,
             false => !self.root_kinds.names.contains(root.id.provider()),
         })
-    }
-}
-
-impl Tx<'_, ClusterPart> {
-    pub(crate) fn put_root_kinds(&mut self, kinds: RootKinds) {
-        self.batch.put(Table::Meta, META_ROOT_KINDS, codec::encode(&kinds));
-        self.state.rows.root_kinds = Arc::new(kinds);
     }
 }

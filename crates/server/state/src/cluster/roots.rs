@@ -8,9 +8,8 @@ use keyward_sealed::{RootCopy, RootId, SealedDomainKey};
 
 use super::rows::{DomainKey, RegionFacts, Root};
 use crate::cluster::ClusterPart;
-use crate::codec;
+use crate::cluster::rows::{DomainKeysTable, RootsTable};
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 /// The most roots of one node.
@@ -164,23 +163,13 @@ impl Tx<'_, ClusterPart> {
         DONE
     }
 
-    pub(crate) fn put_domain_key(&mut self, key: DomainKey) {
-        self.batch.put(Table::DomainKeys, *key.sealed.id.bytes(), codec::encode(&key));
-        Arc::make_mut(&mut self.state.rows.domain_keys).insert(key.sealed.id, Arc::new(key));
-    }
-
     pub(crate) fn remove_domain_key(&mut self, id: keyward_model::DomainKeyId) {
-        self.batch.delete(Table::DomainKeys, *id.bytes());
+        self.batch.delete::<DomainKeysTable>(&id);
         Arc::make_mut(&mut self.state.rows.domain_keys).remove(&id);
     }
 
-    pub(crate) fn put_root(&mut self, root: Root) {
-        self.batch.put(Table::Roots, root.id.as_str().as_bytes(), codec::encode(&root));
-        Arc::make_mut(&mut self.state.rows.roots).insert(root.id.clone(), root);
-    }
-
     pub(crate) fn remove_root(&mut self, root: &Root) {
-        self.batch.delete(Table::Roots, root.id.as_str().as_bytes());
+        self.batch.delete::<RootsTable>(&root.id);
         Arc::make_mut(&mut self.state.rows.roots).remove(&root.id);
     }
 }

@@ -1,10 +1,16 @@
 //! The rows about the Region and its nodes.
 
+use std::collections::BTreeMap;
+use std::io;
+use std::sync::Arc;
+
 use keyward_model::{DomainKeyId, NodeId, PrincipalArn, Region, RegionVersion, Timestamp};
 use keyward_sealed::{RootId, SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
 use crate::ids::Fingerprint;
+use crate::store::StoreSnapshot;
+use crate::tables::{Schema, Table, meta_row, raw, table};
 
 /// Basic facts of a Region. Only the certificate authority, the active domain key and the version
 /// change after it is initialized.
@@ -33,6 +39,16 @@ pub struct RegionFacts {
     /// Whether a node has retired that knew the authority's key. Then only registered keys of nodes count.
     #[serde(with = "crate::codec::Since::<12>")]
     pub has_retired: bool,
+}
+
+/// Returns the encoded [`RegionFacts`], whose schema is the Region's version.
+pub(crate) fn read_facts(rows: &dyn StoreSnapshot) -> io::Result<Option<Vec<u8>>> {
+    rows.get(Table::Meta, &RegionRow::KEY_BYTES(&()))
+}
+
+meta_row! {
+    RegionRow: "region" in cluster::ClusterPart, since OLDEST, backup AtOnce;
+    fn put_region(RegionFacts) = |part, row| part.rows.region = Some(Arc::new(row))
 }
 
 /// The purpose of a Region.
@@ -110,6 +126,16 @@ pub struct Invitation {
     pub used_by_key: Option<Fingerprint>,
 }
 
+table! {
+    /// Invitations of nodes.
+    InvitationsTable: Invitations = 9, "invitations" in cluster::ClusterPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Ignores;
+    row Invitation, key InvitationId as raw;
+    key_of |invitation| invitation.id;
+    index |part, row| Arc::make_mut(&mut part.rows.invitations).insert(row.id, row);
+    fn put_invitation;
+}
+
 /// Identifies an invitation.
 pub type InvitationId = [u8; 16];
 
@@ -123,6 +149,11 @@ pub struct DiskCounter {
     pub counter: u64,
 }
 
+meta_row! {
+    CountersRow: "counters" in cluster::ClusterPart, since OLDEST, backup WithOthers;
+    fn put_counters(BTreeMap<NodeId, DiskCounter>) = |part, row| part.rows.counters = Arc::new(row)
+}
+
 /// The certificate that a node has registered.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeCertificate {
@@ -130,6 +161,12 @@ pub struct NodeCertificate {
     pub serial: Vec<u8>,
     /// When the certificate expires.
     pub not_after: Timestamp,
+}
+
+meta_row! {
+    NodeCertificatesRow: "node_certificates" in cluster::ClusterPart, since OLDEST, backup AtOnce;
+    fn put_node_certificates(BTreeMap<NodeId, NodeCertificate>) =
+        |part, row| part.rows.node_certificates = Arc::new(row)
 }
 
 /// A root key that domain keys are sealed for. Each node has one or several of its own.
@@ -141,6 +178,16 @@ pub struct Root {
     pub node: NodeId,
 }
 
+table! {
+    /// Registered roots.
+    RootsTable: Roots = 6, "roots" in cluster::ClusterPart, since OLDEST,
+    backup AtOnce, restore Changes, link Ignores, budget Ignores;
+    row Root, key RootId as |id| id.as_str().into();
+    key_of |root| root.id.clone();
+    index |part, root| Arc::make_mut(&mut part.rows.roots).insert(root.id.clone(), root);
+    fn put_root;
+}
+
 /// A domain key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DomainKey {
@@ -148,4 +195,14 @@ pub struct DomainKey {
     pub sealed: SealedDomainKey,
     /// When the key was generated.
     pub created: Timestamp,
+}
+
+table! {
+    /// Domain keys as lists of sealed copies.
+    DomainKeysTable: DomainKeys = 5, "domain_keys" in cluster::ClusterPart, since OLDEST,
+    backup AtOnce, restore Changes, link Ignores, budget Ignores;
+    row DomainKey, key DomainKeyId as |id| id.bytes().to_vec();
+    key_of |key| key.sealed.id;
+    index |part, key| Arc::make_mut(&mut part.rows.domain_keys).insert(key.sealed.id, Arc::new(key));
+    fn put_domain_key;
 }

@@ -1,6 +1,7 @@
 //! The two-person rule.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use keyward_model::{PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
@@ -9,6 +10,7 @@ use super::holders::Holders;
 use super::session::PrincipalRef;
 use crate::ids::CallId;
 use crate::outcome::ApprovalStatus;
+use crate::tables::{meta_row, raw, table};
 
 /// The calls that need a second person.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -19,6 +21,11 @@ pub struct ApprovalRule {
     pub approvers: Vec<PrincipalRef>,
     /// How long after its request an approval expires.
     pub valid_seconds: u32,
+}
+
+meta_row! {
+    ApprovalRuleRow: "approval_rule" in identities::IdentitiesPart, since OLDEST, backup AtOnce;
+    fn put_approval_rule(Option<ApprovalRule>) = |part, row| part.approval_rule = row.map(Arc::new)
 }
 
 /// A call that waits for a second person, or for its repetition.
@@ -56,6 +63,19 @@ pub struct Approval {
     /// Why the requester wants the call. Empty if it has not said.
     #[serde(with = "crate::codec::Since::<15>")]
     pub reason: String,
+}
+
+table! {
+    /// Calls that wait for a second person.
+    ApprovalsTable: Approvals = 22, "approvals" in identities::IdentitiesPart, since OLDEST,
+    backup WithOthers, restore Changes, link Changes, budget Counts;
+    row Approval, key String as raw;
+    key_of |approval| approval.id.clone();
+    index |part, approval| {
+        part.earlier.footprint.put(part.approvals.get(&approval.id), &approval);
+        Arc::make_mut(&mut part.approvals).insert(approval.id.clone(), Arc::new(approval))
+    };
+    fn put_approval;
 }
 
 impl Approval {

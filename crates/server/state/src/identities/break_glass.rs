@@ -1,6 +1,8 @@
 //! Break-glass: its seals, their keepers, and their openings.
 
-use keyward_model::{PrincipalArn, Timestamp};
+use std::sync::Arc;
+
+use keyward_model::{AccountId, PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::ancestor::Ancestor;
@@ -8,6 +10,7 @@ use super::holders::Holders;
 use super::session::PrincipalRef;
 use crate::codec;
 use crate::identities::IdentitiesPart;
+use crate::tables::{encoded, table};
 
 /// The name of the role that break-glass opens. IAM cannot create or change it.
 pub const BREAK_GLASS_ROLE: &str = "keyward-break-glass";
@@ -24,6 +27,16 @@ pub struct BreakGlass {
     /// Who may open it.
     #[serde(with = "codec::Since::<5>")]
     pub openers: Openers,
+}
+
+table! {
+    /// The break-glass identity of each account.
+    BreakGlassTable: BreakGlass = 23, "break_glass" in identities::IdentitiesPart, since OLDEST,
+    backup AtOnce, restore Changes, link Ignores, budget Ignores;
+    row (AccountId, BreakGlass), key AccountId as encoded;
+    key_of |(account, _)| *account;
+    index |part, (account, seal)| Arc::make_mut(&mut part.break_glass).insert(account, seal);
+    fn put_break_glass;
 }
 
 /// Who may open a seal.

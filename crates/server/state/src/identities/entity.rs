@@ -26,6 +26,7 @@ use crate::ids::HomeId;
 use crate::links::bounds::bounded_time;
 use crate::links::feed::FeedRef;
 use crate::named_rows::NamedRows;
+use crate::tables::{encoded, table};
 
 /// Maximum size of all entities that a Region creates, in bytes. Every linked node stores them.
 pub(super) const REGION_ENTITY_BYTES_MAX: usize = 256 << 20;
@@ -87,6 +88,15 @@ pub struct Entity {
     /// show whether the row continues another one, or comes from a history that has lost it.
     #[serde(with = "codec::Since::<10>")]
     pub changes: Vec<Timestamp>,
+}
+
+table! {
+    /// IAM entities.
+    EntitiesTable: Entities = 20, "entities" in identities::IdentitiesPart, since OLDEST,
+    backup AtOnce, restore Changes, link Sends, budget Counts;
+    row Entity, key (HomeId, String) as encoded;
+    key_of |entity| (entity.home, entity.arn.clone());
+    index |part, entity| part.index_entity(Arc::new(entity));
 }
 
 /// A version of a managed policy.

@@ -12,7 +12,7 @@ use crate::codec;
 use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::{encoded, table};
 use crate::tx::Tx;
 
 /// The largest key set that is stored, in bytes.
@@ -66,6 +66,16 @@ pub struct IssuerKeys {
     pub fetched: Timestamp,
     /// The key set, as canonical JSON. `None` ends the earlier keys, and has no new ones.
     pub keys: Option<String>,
+}
+
+table! {
+    /// The keys that were last fetched from each issuer.
+    IssuerKeysTable: IssuerKeys = 29, "issuer_keys" in identities::IdentitiesPart, since WEB_IDENTITY,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row IssuerKeys, key (HomeId, String) as encoded;
+    key_of |row| row.source.slot();
+    index |part, row| part.index_issuer_keys(Arc::new(row));
+    fn put_issuer_keys;
 }
 
 /// With the parsed form that a node keeps.
@@ -124,18 +134,13 @@ impl Tx<'_, IdentitiesPart> {
         DONE
     }
 
-    pub(crate) fn put_issuer_keys(&mut self, row: IssuerKeys) {
-        self.batch.put(Table::IssuerKeys, codec::row_key(&row.source.slot()), codec::encode(&row));
-        self.state.index_issuer_keys(Arc::new(row));
-    }
-
     /// Removes the keys of a provider that is deleted, or trusts other certificates from now on.
     pub(super) fn remove_outdated_issuer_keys(&mut self, entity: &Entity) {
         let slot = (entity.home, entity.arn.clone());
         if let Some(row) = self.state.issuer_keys.get(&slot).filter(|row| !row.source.is(entity)) {
             self.state.earlier.footprint.remove(&**row);
             self.state.issuer_keys.remove_mut(&slot);
-            self.batch.delete(Table::IssuerKeys, codec::row_key(&slot));
+            self.batch.delete::<IssuerKeysTable>(&slot);
         }
     }
 }
@@ -185,14 +190,14 @@ mod tests {
 
         tx.remove_outdated_issuer_keys(&provider(0));
         let disk = MemStore::default();
-        disk.write(std::mem::take(tx.batch), false).unwrap();
+        disk.write(tx.batch.take(), false).unwrap();
         assert!(State::load(&disk).unwrap().issuer_keys(&source).is_some());
 
         tx.remove_outdated_issuer_keys(&provider(1));
         tx.state.index_entity(Arc::new(provider(1)));
         assert_eq!(store(tx, &source, 3000, "with the former CA"), None);
         assert_eq!(tx.state.earlier.footprint.of(account), before);
-        disk.write(std::mem::take(tx.batch), false).unwrap();
+        disk.write(tx.batch.take(), false).unwrap();
         assert_eq!(State::load(&disk).unwrap().all_issuer_keys().count(), 0);
     }
 }

@@ -27,11 +27,17 @@ mod web_sessions;
 mod writes;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::{AccountId, PrincipalArn};
 use rpds::RedBlackTreeMapSync;
+
+use self::entity::Entities;
+use self::session::Sessions;
+use crate::ids::HomeId;
+use crate::invariants::Found;
+use crate::named_rows::NamedRows;
+use crate::tables::{Declaration, Schema};
 
 pub use self::access_key::{AccessKeyReplication, AccessKeyUpdate, AccessKeyView};
 pub use self::ancestor::{Ancestor, Credential};
@@ -43,7 +49,6 @@ pub use self::break_glass::{
 };
 pub use self::built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
 pub use self::document::{BoundPolicy, Document, closed_key_policy, default_key_policy};
-use self::entity::Entities;
 pub use self::entity::{Entity, EntityChange, PolicyVersion};
 pub use self::holders::Holders;
 pub use self::issuer_keys::{ISSUER_KEYS_BYTES_MAX, IssuerKeys, KeySource};
@@ -54,18 +59,9 @@ pub use self::rows::{
     AccessKey, CertificateRecord, DisableCount, ForeignPrincipal, Principal, PrincipalKinds,
 };
 pub use self::service_scope::ServiceScope;
-use self::session::Sessions;
 pub use self::session::{EXPIRED_SESSION_KEPT_MS, NewSession, PrincipalRef, Session, SessionKind};
 pub use self::signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
 pub use self::web_identity::WebIdentity;
-use crate::ids::HomeId;
-use crate::invariants::Found;
-use crate::load::{load_meta, load_table};
-use crate::named_rows::NamedRows;
-use crate::store::{Store, Table};
-
-/// Key of the row with the two-person rule.
-pub(crate) const META_APPROVAL_RULE: &[u8] = b"approval_rule";
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -136,21 +132,17 @@ impl IdentitiesPart {
     }
 }
 
-pub(crate) fn load(state: &mut IdentitiesPart, store: &dyn Store) -> io::Result<()> {
-    load_table(store, Table::Entities, |row| state.index_entity(row))?;
-    load_table(store, Table::IssuerKeys, |row| state.index_issuer_keys(row))?;
-    state.approval_rule = load_meta(store, META_APPROVAL_RULE)?.unwrap_or_default();
-    load_table(store, Table::Approvals, |approval: Arc<Approval>| {
-        state.earlier.footprint.put(None, &*approval);
-        Arc::make_mut(&mut state.approvals).insert(approval.id.clone(), approval);
-    })?;
-    load_table(store, Table::BreakGlass, |(account, seal)| {
-        Arc::make_mut(&mut state.break_glass).insert(account, seal);
-    })?;
-    load_table(store, Table::Principals, |row| state.index_principal(Arc::new(row)))?;
-    load_table(store, Table::AccessKeys, |row| state.index_access_key(Arc::new(row)))?;
-    load_table(store, Table::ForeignPrincipals, |row| state.index_foreign_principal(Arc::new(row)))
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[
+    entity::EntitiesTable::DECLARATION,
+    issuer_keys::IssuerKeysTable::DECLARATION,
+    approval::ApprovalRuleRow::DECLARATION,
+    approval::ApprovalsTable::DECLARATION,
+    break_glass::BreakGlassTable::DECLARATION,
+    rows::PrincipalsTable::DECLARATION,
+    rows::AccessKeysTable::DECLARATION,
+    rows::ForeignPrincipalsTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &IdentitiesPart, found: &mut Found) {
     // The tombstone of an access key has no secret.

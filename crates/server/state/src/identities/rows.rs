@@ -11,7 +11,8 @@ use super::access_key::AccessKeyReplication;
 use super::holders::Holders;
 use super::session::Session;
 use super::signing_keys::SigningScopes;
-use crate::ids::HistoryId;
+use crate::ids::{HistoryId, HomeId};
+use crate::tables::{encoded, raw, table};
 
 /// What an operator has created a principal as. `administrator` and `user` stand for built-in
 /// policies. They are cleared once IAM changes the principal, and its entity is stored.
@@ -63,6 +64,16 @@ pub struct Principal {
     pub changed_at: Timestamp,
 }
 
+table! {
+    /// Principals and their certificates.
+    PrincipalsTable: Principals = 4, "principals" in identities::IdentitiesPart, since OLDEST,
+    backup AtOnce, restore Changes, link Sends, budget Counts;
+    row Principal, key PrincipalArn as |arn| arn.as_str().into();
+    key_of |principal| principal.arn.clone();
+    index |part, principal| part.index_principal(Arc::new(principal));
+    fn put_principal;
+}
+
 impl Principal {
     /// Whether the principal is disabled.
     #[must_use]
@@ -99,6 +110,16 @@ pub struct ForeignPrincipal {
     pub home_id: [u8; 16],
     /// The principal.
     pub principal: Principal,
+}
+
+table! {
+    /// Principals of other Regions.
+    ForeignPrincipalsTable: ForeignPrincipals = 15, "foreign_principals" in identities::IdentitiesPart, since OLDEST,
+    backup AtOnce, restore Changes, link Sends, budget Counts;
+    row ForeignPrincipal, key (PrincipalArn, HomeId) as encoded;
+    key_of |row| (row.principal.arn.clone(), row.home_id);
+    index |part, row| part.index_foreign_principal(Arc::new(row));
+    fn put_foreign_principal;
 }
 
 /// The record of a certificate.
@@ -160,4 +181,14 @@ pub struct AccessKey {
     /// How often a local access key was disabled. Its sessions end each time.
     #[serde(with = "crate::codec::Since::<5>")]
     pub local_disablings: u64,
+}
+
+table! {
+    /// Access keys with their sealed secrets.
+    AccessKeysTable: AccessKeys = 18, "access_keys" in identities::IdentitiesPart, since OLDEST,
+    backup AtOnce, restore Changes, link Sends, budget Counts;
+    row AccessKey, key String as raw;
+    key_of |key| key.id.clone();
+    index |part, key| part.index_access_key(Arc::new(key));
+    fn put_access_key;
 }

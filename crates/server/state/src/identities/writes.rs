@@ -3,11 +3,10 @@
 use std::sync::Arc;
 
 use super::rows::{AccessKey, ForeignPrincipal, Principal};
-use crate::codec;
 use crate::identities::IdentitiesPart;
+use crate::identities::rows::AccessKeysTable;
 use crate::ids::HomeId;
 use crate::links::feed::FeedRef;
-use crate::store::Table;
 use crate::tx::Tx;
 
 impl IdentitiesPart {
@@ -80,28 +79,11 @@ impl IdentitiesPart {
 }
 
 impl Tx<'_, IdentitiesPart> {
-    pub(crate) fn put_principal(&mut self, principal: Principal) {
-        let row = principal.arn.as_str().as_bytes();
-        self.batch.put(Table::Principals, row, codec::encode(&principal));
-        self.state.index_principal(Arc::new(principal));
-    }
-
-    pub(crate) fn put_access_key(&mut self, key: AccessKey) {
-        self.batch.put(Table::AccessKeys, key.id.as_bytes(), codec::encode(&key));
-        self.state.index_access_key(Arc::new(key));
-    }
-
     pub(crate) fn remove_access_key(&mut self, key: &AccessKey) {
-        self.batch.delete(Table::AccessKeys, key.id.as_bytes());
+        self.batch.delete::<AccessKeysTable>(&key.id);
         self.state.remove_access_key(key);
         if key.is_break_glass() {
             self.remove_ended_access_keys();
         }
-    }
-
-    pub(crate) fn put_foreign_principal(&mut self, row: ForeignPrincipal) {
-        let slot = codec::row_key(&(&row.principal.arn, row.home_id));
-        self.batch.put(Table::ForeignPrincipals, slot, codec::encode(&row));
-        self.state.index_foreign_principal(Arc::new(row));
     }
 }

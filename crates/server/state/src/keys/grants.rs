@@ -14,7 +14,7 @@ use super::key_map::KeyIdHashBuilder;
 use crate::codec;
 use crate::keys::KeysPart;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::{encoded, table};
 use crate::tx::Tx;
 
 /// Identifies a grant of a key.
@@ -40,6 +40,16 @@ pub struct Grant {
     /// Who may do what.
     #[serde(serialize_with = "StoredTerms::serialize", deserialize_with = "shared_terms")]
     pub terms: Arc<GrantTerms>,
+}
+
+table! {
+    /// Grants.
+    GrantsTable: Grants = 21, "grants" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row Arc<Grant>, key (KeyId, GrantId) as encoded;
+    key_of |grant| (grant.key, grant.id);
+    index |part, grant| part.index_grant(grant);
+    fn put_grant;
 }
 
 /// The format of [`GrantTerms`], whose crate knows no schemas.
@@ -190,18 +200,9 @@ impl Tx<'_, KeysPart> {
     }
 
     pub(crate) fn remove_grant(&mut self, grant: &Grant) {
-        self.batch.delete(Table::Grants, codec::row_key(&(grant.key, grant.id)));
+        self.batch.delete::<GrantsTable>(&(grant.key, grant.id));
         self.state.earlier.footprint.remove(grant);
         self.state.grants.remove(grant);
-    }
-
-    pub(crate) fn put_grant(&mut self, grant: Arc<Grant>) {
-        self.batch.put(
-            Table::Grants,
-            codec::row_key(&(grant.key, grant.id)),
-            codec::encode(&grant),
-        );
-        self.state.index_grant(grant);
     }
 }
 
@@ -211,7 +212,7 @@ mod tests {
 
     use super::*;
     use crate::keys::rows::Key;
-    use crate::state::State;
+
     use crate::store::Batch;
 
     #[test]

@@ -8,6 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::rows::{Key, Material};
 use crate::keys::KeysPart;
+use crate::tables::table;
 
 /// The import of one key material in this Region.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,6 +64,16 @@ pub struct MaterialDeletion {
     /// The account whose budget the record counts against.
     #[serde(with = "crate::codec::Since::<5>")]
     pub account: Option<AccountId>,
+}
+
+table! {
+    /// Deletions of imported key material.
+    MaterialDeletionsTable: MaterialDeletions = 19, "material_deletions" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row MaterialDeletion, key KeyMaterialId as |id| id.bytes().to_vec();
+    key_of |deletion| deletion.material;
+    index |part, deletion| part.index_material_deletion(deletion);
+    fn put_material_deletion;
 }
 
 impl Key {

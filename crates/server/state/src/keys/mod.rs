@@ -15,35 +15,28 @@ mod usage;
 mod writes;
 
 use std::collections::BTreeSet;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::{AccountId, AliasName, KeyId, KeyMaterialId, KeyState, Timestamp};
 use rpds::{HashTrieMapSync, RedBlackTreeMapSync};
 
-pub use self::destructions::Destruction;
 use self::grants::Grants;
+use self::key_map::{KeyIdHashBuilder, KeyMap};
+use self::sizes::SharedPolicy;
+use crate::identities::document::BoundPolicy;
+use crate::invariants::Found;
+use crate::links::feed::FeedRef;
+use crate::tables::{Declaration, Schema};
+
+pub use self::destructions::Destruction;
 pub use self::grants::{Grant, GrantId};
 pub use self::import::{Import, ImportOptions, ImportType, MaterialDeletion};
-use self::key_map::KeyIdHashBuilder;
-use self::key_map::KeyMap;
 pub use self::multi_region::{
     Epoch, InitialProperties, KeyUpdate, KeyView, Lineage, MultiRegionKey, OfferId, PrimaryOffer,
     RelatedKey, ReplicationState, SharedProperties, Version,
 };
 pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
-use self::sizes::SharedPolicy;
-use crate::identities::document::BoundPolicy;
-use crate::invariants::Found;
-use crate::links::feed::FeedRef;
-use crate::load::{load_meta, load_table};
-use crate::store::{Store, Table};
-
-/// Key of the row with the time since when uses of keys are recorded.
-pub(crate) const META_KEY_USES_SINCE: &[u8] = b"key_uses_since";
-/// Key of the row with the [`DeletionSecret`].
-const META_DELETION_SECRET: &[u8] = b"deletion_secret";
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -125,19 +118,19 @@ impl KeysPart {
     }
 }
 
-pub(crate) fn load(state: &mut KeysPart, store: &dyn Store) -> io::Result<()> {
-    state.deletion_secret = load_meta(store, META_DELETION_SECRET)?;
-    state.key_uses_since = load_meta(store, META_KEY_USES_SINCE)?;
-    load_table(store, Table::MultiRegionKeys, |row| state.index_multi_region(Arc::new(row)))?;
-    load_table(store, Table::KeyUses, |(key, used)| {
-        state.key_uses.insert_mut(key, used);
-    })?;
-    load_table(store, Table::Tombstones, |row| state.index_tombstone(Arc::new(row)))?;
-    load_table(store, Table::MaterialDeletions, |row| state.index_material_deletion(row))?;
-    load_table(store, Table::Keys, |row| state.index_key(Arc::new(row)))?;
-    load_table(store, Table::Aliases, |row| state.index_alias(Arc::new(row)))?;
-    load_table(store, Table::Grants, |row| state.index_grant(row))
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[
+    replica_deletion::DeletionSecretRow::DECLARATION,
+    rows::KeyUsesSinceRow::DECLARATION,
+    multi_region::MultiRegionKeysTable::DECLARATION,
+    rows::KeyUsesTable::DECLARATION,
+    rows::TombstonesTable::DECLARATION,
+    import::MaterialDeletionsTable::DECLARATION,
+    rows::KeysTable::DECLARATION,
+    rows::AliasesTable::DECLARATION,
+    grants::GrantsTable::DECLARATION,
+    rows::TokensTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &KeysPart, found: &mut Found) {
     for key in state.keys() {

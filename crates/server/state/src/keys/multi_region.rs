@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::replica_deletion::ReplicaDeletion;
 use super::rows::{Material, Rotation};
 use crate::identities::document::BoundPolicy;
+use crate::tables::table;
 
 /// The most epochs kept per key. Lost changes of earlier epochs are not reported.
 const LINEAGE_MAX: usize = 64;
@@ -172,6 +173,16 @@ pub struct MultiRegionKey {
     pub feed_index: u64,
     /// When the row last changed.
     pub changed_at: Timestamp,
+}
+
+table! {
+    /// Replication rows of multi-Region keys.
+    MultiRegionKeysTable: MultiRegionKeys = 12, "multi_region_keys" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Sends, budget Counts;
+    row MultiRegionKey, key KeyId as |id| id.bytes().to_vec();
+    key_of |row| row.key;
+    index |part, row| part.index_multi_region(Arc::new(row));
+    fn put_multi_region;
 }
 
 /// The replication state of a multi-Region key in a Region that has the key.

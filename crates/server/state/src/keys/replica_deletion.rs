@@ -14,9 +14,16 @@ use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::tables::meta_row;
+
 /// The HMAC key of the proofs. Never printed.
 #[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DeletionSecret(pub [u8; 32]);
+
+meta_row! {
+    DeletionSecretRow: "deletion_secret" in keys::KeysPart, since OLDEST, backup AtOnce;
+    fn put_deletion_secret(DeletionSecret) = |part, row| part.deletion_secret = Some(row)
+}
 
 impl fmt::Debug for DeletionSecret {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -5,11 +5,13 @@ use std::sync::Arc;
 
 use keyward_api::Operation;
 use keyward_model::{AccountId, AliasName, KeyId, KeyMaterialId, KeyState, KeyType, Timestamp};
+use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
 use super::import::Import;
 use crate::identities::document::BoundPolicy;
 use crate::stores::rows::StoredKey;
+use crate::tables::{meta_row, table};
 
 /// A successful cryptographic operation with a key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -22,6 +24,21 @@ pub struct KeyUse {
     pub request_id: [u8; 16],
     /// The id of the operation's audit record. `None` if the node keeps no audit trail.
     pub event_id: Option<[u8; 16]>,
+}
+
+table! {
+    /// The last use of each key.
+    KeyUsesTable: KeyUses = 17, "key_uses" in keys::KeysPart, since OLDEST,
+    backup WithOthers, restore Changes, link Changes, budget Ignores;
+    row (KeyId, KeyUse), key KeyId as |id| id.bytes().to_vec();
+    key_of |(key, _)| *key;
+    index |part, (key, used)| part.key_uses.insert_mut(key, used);
+    fn put_key_use;
+}
+
+meta_row! {
+    KeyUsesSinceRow: "key_uses_since" in keys::KeysPart, since OLDEST, backup WithOthers;
+    fn put_key_uses_since(Timestamp) = |part, row| part.key_uses_since = Some(row)
 }
 
 /// A KMS key, without its key material.
@@ -66,6 +83,19 @@ pub struct Key {
     /// The waiting period that ends at [`Self::deletion_date`]. Zero if it is not known.
     #[serde(with = "crate::codec::Since::<12>")]
     pub deletion_days: u8,
+}
+
+pub(super) fn key_row(id: &KeyId) -> Vec<u8> {
+    [&[u8::from(id.is_multi_region())], &id.bytes()[..]].concat()
+}
+
+table! {
+    /// KMS keys without their material.
+    KeysTable: Keys = 1, "keys" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row Key, key KeyId as key_row;
+    key_of |key| key.id;
+    index |part, key| part.index_key(Arc::new(key));
 }
 
 /// Stands in for the current material of a key that has none ([`Key::materials`]). No sealed key
@@ -115,6 +145,16 @@ pub struct Tombstone {
     pub materials: Vec<KeyMaterialId>,
 }
 
+table! {
+    /// Tombstones of deleted keys.
+    TombstonesTable: Tombstones = 8, "tombstones" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row Tombstone, key KeyId as |id| id.bytes().to_vec();
+    key_of |tombstone| tombstone.key;
+    index |part, tombstone| part.index_tombstone(Arc::new(tombstone));
+    fn put_tombstone;
+}
+
 /// A key material of a KMS key. Its sealed token is in another table.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Material {
@@ -128,6 +168,13 @@ pub struct Material {
     /// Why the material was added. Known while the rotation is pending; `rotated` repeats it once
     /// the material encrypts. `None` for the first material, and for staged material.
     pub kind: Option<RotationKind>,
+}
+
+table! {
+    /// Sealed key material. It has a table of its own, so that a purge rewrites little else.
+    TokensTable: Tokens = 2, "tokens" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Ignores;
+    row SealedToken, key KeyMaterialId as |id| id.bytes().to_vec();
 }
 
 /// The reason for a rotation.
@@ -176,4 +223,14 @@ pub struct Alias {
     pub created: Timestamp,
     /// When the alias was last associated with a key.
     pub updated: Timestamp,
+}
+
+table! {
+    /// Aliases.
+    AliasesTable: Aliases = 3, "aliases" in keys::KeysPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row Alias, key (AccountId, AliasName) as |(account, name)| format!("{account}/{name}").into_bytes();
+    key_of |alias| (alias.account, alias.name.clone());
+    index |part, alias| part.index_alias(Arc::new(alias));
+    fn put_alias;
 }

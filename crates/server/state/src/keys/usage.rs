@@ -7,7 +7,7 @@ use keyward_usage::prices::ROTATIONS_CHARGED;
 use keyward_usage::{KeyLifetime, Query, Report, ReportBuilder};
 
 use super::rows::Key;
-use super::writes::key_row;
+use super::rows::key_row;
 use crate::keys::KeysPart;
 use crate::records::usage::{Entry, check_time, decode, scan};
 use crate::store::{StoreSnapshot, Table};
@@ -61,6 +61,6 @@ impl Tx<'_, KeysPart> {
             return;
         }
         let lifetime = key.lifetime(Some(self.date()));
-        self.records().move_lifetime(&key_row(key), before, after, &lifetime);
+        self.records().move_lifetime(&key_row(&key.id), before, after, &lifetime);
     }
 }

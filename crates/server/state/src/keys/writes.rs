@@ -3,29 +3,16 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyward_model::{KeyId, KeyState, RegionVersion, Timestamp};
+use keyward_model::{KeyState, RegionVersion};
 
 use super::import::MaterialDeletion;
 use super::multi_region::MultiRegionKey;
-use super::replica_deletion::DeletionSecret;
-use super::rows::{Alias, Key, KeyUse, Tombstone};
-use super::{META_DELETION_SECRET, META_KEY_USES_SINCE};
-use crate::codec;
+use super::rows::{Alias, Key, Tombstone};
 use crate::identities::document::default_key_policy;
 use crate::keys::KeysPart;
+use crate::keys::rows::{AliasesTable, KeyUsesTable, KeysTable, TokensTable};
 use crate::links::feed::FeedRef;
-use crate::store::Table;
 use crate::tx::Tx;
-
-pub(super) fn key_row(key: &Key) -> Vec<u8> {
-    let mut row = vec![u8::from(key.id.is_multi_region())];
-    row.extend_from_slice(key.id.bytes());
-    row
-}
-
-fn alias_row(alias: &Alias) -> Vec<u8> {
-    format!("{}/{}", alias.account, alias.name).into_bytes()
-}
 
 impl KeysPart {
     /// Inserts or replaces a key and its index entries.
@@ -172,7 +159,7 @@ impl Tx<'_, KeysPart> {
     }
 
     pub(crate) fn put_key(&mut self, key: Key) {
-        self.batch.put(Table::Keys, key_row(&key), codec::encode(&key));
+        self.batch.put::<KeysTable>(&key);
         let before = self.state.key(&key.id).cloned();
         self.note_new_materials(before.as_deref(), &key);
         self.update_lifetime(
@@ -187,28 +174,8 @@ impl Tx<'_, KeysPart> {
         }
     }
 
-    pub(crate) fn put_multi_region(&mut self, row: MultiRegionKey) {
-        self.batch.put(Table::MultiRegionKeys, *row.key.bytes(), codec::encode(&row));
-        self.state.index_multi_region(Arc::new(row));
-    }
-
-    pub(crate) fn put_deletion_secret(&mut self, secret: DeletionSecret) {
-        self.batch.put(Table::Meta, META_DELETION_SECRET, codec::encode(&secret));
-        self.state.deletion_secret = Some(secret);
-    }
-
     pub(crate) fn put_token(&mut self, material: &keyward_model::KeyMaterialId, token: &[u8]) {
-        self.batch.put(Table::Tokens, material.bytes(), token.to_vec());
-    }
-
-    pub(crate) fn put_key_use(&mut self, key: KeyId, used: KeyUse) {
-        self.batch.put(Table::KeyUses, *key.bytes(), codec::encode(&(key, used)));
-        self.state.key_uses.insert_mut(key, used);
-    }
-
-    pub(crate) fn put_key_uses_since(&mut self, since: Timestamp) {
-        self.batch.put(Table::Meta, META_KEY_USES_SINCE, codec::encode(&since));
-        self.state.key_uses_since = Some(since);
+        self.batch.put_bytes::<TokensTable>(material, token.to_vec());
     }
 
     /// Removes a key with its tokens, aliases, grants and last use.
@@ -216,7 +183,7 @@ impl Tx<'_, KeysPart> {
         // Ids of material that was never imported here come from another Region, without proof. They
         // can be the ids of another key's materials.
         for material in key.materials.iter().filter(|material| key.has_token(&material.id)) {
-            self.batch.delete(Table::Tokens, material.id.bytes());
+            self.batch.delete::<TokensTable>(&material.id);
         }
         for alias in self.state.aliases_of(key) {
             self.remove_alias(&alias);
@@ -225,26 +192,16 @@ impl Tx<'_, KeysPart> {
             self.remove_grant(&grant);
         }
         if self.state.key_uses.remove_mut(&key.id) {
-            self.batch.delete(Table::KeyUses, key.id.bytes());
+            self.batch.delete::<KeyUsesTable>(&key.id);
         }
         self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.date())));
-        self.batch.delete(Table::Keys, key_row(key));
+        self.batch.delete::<KeysTable>(&key.id);
         self.state.remove_key(key);
         self.destroy_in_token(key);
     }
 
-    pub(crate) fn put_tombstone(&mut self, tombstone: Tombstone) {
-        self.batch.put(Table::Tombstones, *tombstone.key.bytes(), codec::encode(&tombstone));
-        self.state.index_tombstone(Arc::new(tombstone));
-    }
-
-    pub(crate) fn put_alias(&mut self, alias: Alias) {
-        self.batch.put(Table::Aliases, alias_row(&alias), codec::encode(&alias));
-        self.state.index_alias(Arc::new(alias));
-    }
-
     pub(crate) fn remove_alias(&mut self, alias: &Alias) {
-        self.batch.delete(Table::Aliases, alias_row(alias));
+        self.batch.delete::<AliasesTable>(&(alias.account, alias.name.clone()));
         self.state.remove_alias(alias);
     }
 }

@@ -4,12 +4,10 @@ use std::sync::Arc;
 
 use keyward_model::{KmsError, Region, RegionVersion};
 
-use super::META_REGION_KEY;
 use super::rows::{PeerRegion, RegionKey};
-use crate::codec;
 use crate::links::LinksPart;
+use crate::links::rows::{PeerRegionsTable, RegionKeyRow};
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 impl LinksPart {
@@ -41,24 +39,13 @@ impl Tx<'_, LinksPart> {
         }
     }
 
-    pub(crate) fn put_peer_region(&mut self, peer: PeerRegion) {
-        let row = peer.region.as_str().as_bytes();
-        self.batch.put(Table::PeerRegions, row, codec::encode(&peer));
-        Arc::make_mut(&mut self.state.peer_regions).insert(peer.region.clone(), Arc::new(peer));
-    }
-
     pub(crate) fn remove_peer_region(&mut self, region: &Region) {
-        self.batch.delete(Table::PeerRegions, region.as_str().as_bytes());
+        self.batch.delete::<PeerRegionsTable>(region);
         Arc::make_mut(&mut self.state.peer_regions).remove(region);
-    }
-
-    pub(crate) fn put_region_key(&mut self, key: RegionKey) {
-        self.batch.put(Table::Meta, META_REGION_KEY, codec::encode(&key));
-        self.state.region_key = Some(Arc::new(key));
     }
 
     pub(crate) fn remove_region_key(&mut self) {
         self.state.region_key = None;
-        self.batch.delete(Table::Meta, META_REGION_KEY);
+        self.batch.delete::<RegionKeyRow>(&());
     }
 }

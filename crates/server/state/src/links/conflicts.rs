@@ -6,12 +6,10 @@ use std::sync::Arc;
 use keyward_model::{Region, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::META_CONFLICTS;
-use crate::codec;
 use crate::ids::{HistoryId, HomeId};
 use crate::links::LinksPart;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// The most conflicts that are listed. Further ones replace the oldest, and are still counted.
@@ -84,6 +82,11 @@ pub struct Conflicts {
     pub compared: BTreeMap<HomeId, HistoryId>,
 }
 
+meta_row! {
+    ConflictsRow: "conflicts" in links::LinksPart, since HISTORIES, backup AtOnce;
+    fn put_conflicts(Conflicts) = |part, row| part.conflicts = Arc::new(row)
+}
+
 impl Tx<'_, LinksPart> {
     pub(crate) fn report_conflicts(&mut self, region: &Region, found: Vec<(String, ConflictKind)>) {
         if found.is_empty() {
@@ -111,10 +114,5 @@ impl Tx<'_, LinksPart> {
         conflicts.listed.drain(..conflicts.listed.len().saturating_sub(open));
         self.put_conflicts(conflicts);
         DONE
-    }
-
-    pub(crate) fn put_conflicts(&mut self, conflicts: Conflicts) {
-        self.batch.put(Table::Meta, META_CONFLICTS, codec::encode(&conflicts));
-        self.state.conflicts = Arc::new(conflicts);
     }
 }

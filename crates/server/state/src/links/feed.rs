@@ -5,12 +5,11 @@ use std::sync::Arc;
 use keyward_model::{KeyId, PrincipalArn, RegionVersion};
 use serde::{Deserialize, Serialize};
 
+use super::LinksPart;
 use super::rows::Cursor;
-use super::{LinksPart, META_FEED_RUNS};
-use crate::codec;
 use crate::ids::{Fingerprint, HistoryId};
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
+use crate::tables::meta_row;
 use crate::tx::Tx;
 
 /// The most runs that are kept. A Region whose link was down for more starts of nodes than this
@@ -26,6 +25,11 @@ pub struct FeedRun {
     pub id: u64,
     /// The index of the last change before this run.
     pub after: u64,
+}
+
+meta_row! {
+    FeedRunsRow: "feed_runs" in links::LinksPart, since HISTORIES, backup AtOnce;
+    fn put_feed_runs(Vec<FeedRun>) = |part, row| part.feed_runs = Arc::new(row)
 }
 
 /// Refers to a row that is in the feed.
@@ -95,10 +99,5 @@ impl Tx<'_, LinksPart> {
             self.put_feed_runs(kept.copied().chain([run]).collect());
         }
         DONE
-    }
-
-    pub(crate) fn put_feed_runs(&mut self, runs: Vec<FeedRun>) {
-        self.batch.put(Table::Meta, META_FEED_RUNS, codec::encode(&runs));
-        self.state.feed_runs = Arc::new(runs);
     }
 }

@@ -9,27 +9,19 @@ pub(crate) mod rows;
 pub(crate) mod trust;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::Region;
 use rpds::RedBlackTreeMapSync;
 
-pub use self::conflicts::{Conflict, ConflictKind, Conflicts};
 use self::feed::FeedRef;
+use crate::invariants::Found;
+use crate::tables::{Declaration, Schema};
+
+pub use self::conflicts::{Conflict, ConflictKind, Conflicts};
 pub use self::feed::FeedRun;
 pub use self::rows::{ChangeToken, Cursor, PeerRegion, RegionKey};
 pub use self::trust::{LinkTrust, TrustedKeys};
-use crate::invariants::Found;
-use crate::load::{load_meta, load_table};
-use crate::store::{Store, Table};
-
-/// Key of the row with the runs of the feed.
-const META_FEED_RUNS: &[u8] = b"feed_runs";
-/// Key of the row with the conflicts between histories.
-const META_CONFLICTS: &[u8] = b"conflicts";
-/// Key of the row with the Region's key pair for material from other Regions.
-const META_REGION_KEY: &[u8] = b"region_key";
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -74,14 +66,13 @@ impl LinksPart {
     }
 }
 
-pub(crate) fn load(state: &mut LinksPart, store: &dyn Store) -> io::Result<()> {
-    state.feed_runs = load_meta(store, META_FEED_RUNS)?.unwrap_or_default();
-    state.conflicts = load_meta(store, META_CONFLICTS)?.unwrap_or_default();
-    state.region_key = load_meta(store, META_REGION_KEY)?;
-    load_table(store, Table::PeerRegions, |peer: Arc<PeerRegion>| {
-        Arc::make_mut(&mut state.peer_regions).insert(peer.region.clone(), peer);
-    })
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[
+    feed::FeedRunsRow::DECLARATION,
+    conflicts::ConflictsRow::DECLARATION,
+    rows::RegionKeyRow::DECLARATION,
+    rows::PeerRegionsTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &LinksPart, found: &mut Found) {
     if let Some(key) = &state.region_key {

@@ -2,12 +2,14 @@
 
 use std::fmt;
 use std::str::FromStr;
+use std::sync::Arc;
 
 use keyward_model::{KmsError, Region, RegionVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::trust::LinkTrust;
 use crate::ids::HistoryId;
+use crate::tables::{meta_row, table};
 
 /// Another Region that an operator linked with this one.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -36,6 +38,16 @@ pub struct PeerRegion {
     /// Whether an operator has promoted this Region in its place, and it has not responded since.
     #[serde(with = "crate::codec::Since::<10>")]
     pub is_lost: bool,
+}
+
+table! {
+    /// Linked Regions.
+    PeerRegionsTable: PeerRegions = 13, "peer_regions" in links::LinksPart, since OLDEST,
+    backup AtOnce, restore Changes, link Changes, budget Ignores;
+    row PeerRegion, key Region as |region| region.as_str().into();
+    key_of |peer| peer.region.clone();
+    index |part, peer| Arc::make_mut(&mut part.peer_regions).insert(peer.region.clone(), Arc::new(peer));
+    fn put_peer_region;
 }
 
 /// A position in a Region's feed.
@@ -101,4 +113,9 @@ pub struct RegionKey {
     pub public_key: Vec<u8>,
     /// The private key, sealed.
     pub private_key: keyward_sealed::SealedToken,
+}
+
+meta_row! {
+    RegionKeyRow: "region_key" in links::LinksPart, since OLDEST, backup AtOnce;
+    fn put_region_key(RegionKey) = |part, row| part.region_key = Some(Arc::new(row))
 }

@@ -6,12 +6,35 @@ use keyward_model::limits::QUOTAS_MAX;
 use keyward_model::{ErrorCode, KmsError};
 use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
 
-use super::META_QUOTAS;
-use crate::codec;
 use crate::outcome::{DONE, Outcome, Reply};
 use crate::quotas::QuotasPart;
-use crate::store::Table;
+use crate::tables::{encoded, meta_row, table};
 use crate::tx::Tx;
+
+meta_row! {
+    QuotasRow: "quotas" in quotas::QuotasPart, since OLDEST, backup AtOnce;
+    fn put_quotas_revision(u64) = |part, row| part.revision = row
+}
+
+table! {
+    /// Quotas.
+    QuotasTable: Quotas = 10, "quotas" in quotas::QuotasPart, since OLDEST,
+    backup AtOnce, restore Keeps, link Ignores, budget Ignores;
+    row Quota, key QuotaName as encoded;
+    key_of |quota| quota.name.clone();
+    index |part, quota| part.by_name.insert_mut(quota.name.clone(), Arc::new(quota));
+    fn put_quota;
+}
+
+table! {
+    /// The use of quotas per minute or per day.
+    QuotaUseTable: QuotaUse = 11, "quota_use" in quotas::QuotasPart, since OLDEST,
+    backup WithOthers, restore Keeps, link Ignores, budget Ignores;
+    row (BucketId, WindowUse), key BucketId as encoded;
+    key_of |(bucket, _)| bucket.clone();
+    index |part, (bucket, used)| part.quota_use.insert_mut(bucket, used);
+    fn put_quota_use;
+}
 
 impl Tx<'_, QuotasPart> {
     pub(crate) fn put_quotas(&mut self, quotas: &[Quota], profile: bool) -> Outcome {
@@ -55,7 +78,7 @@ impl Tx<'_, QuotasPart> {
         for (bucket, used) in used {
             let known = self.state.quota_use(bucket).unwrap_or_default();
             if used.window >= known.window || self.state.clock.returned.is_some() {
-                self.put_quota_use(bucket, *used);
+                self.put_quota_use((bucket.clone(), *used));
             }
         }
         let now = u64::try_from(self.date().0).unwrap_or(0);
@@ -73,29 +96,13 @@ impl Tx<'_, QuotasPart> {
         Ok(Reply::Done)
     }
 
-    pub(crate) fn put_quota(&mut self, quota: Quota) {
-        self.batch.put(Table::Quotas, codec::row_key(&quota.name), codec::encode(&quota));
-        self.state.by_name.insert_mut(quota.name.clone(), Arc::new(quota));
-    }
-
     fn remove_quota(&mut self, name: &QuotaName) {
-        self.batch.delete(Table::Quotas, codec::row_key(name));
+        self.batch.delete::<QuotasTable>(name);
         self.state.by_name.remove_mut(name);
     }
 
-    pub(crate) fn put_quotas_revision(&mut self, revision: u64) {
-        self.batch.put(Table::Meta, META_QUOTAS, codec::encode(&revision));
-        self.state.revision = revision;
-    }
-
-    pub(crate) fn put_quota_use(&mut self, bucket: &BucketId, used: WindowUse) {
-        let row = codec::encode(&(bucket, used));
-        self.batch.put(Table::QuotaUse, codec::row_key(bucket), row);
-        self.state.quota_use.insert_mut(bucket.clone(), used);
-    }
-
     fn remove_quota_use(&mut self, bucket: &BucketId) {
-        self.batch.delete(Table::QuotaUse, codec::row_key(bucket));
+        self.batch.delete::<QuotaUseTable>(bucket);
         self.state.quota_use.remove_mut(bucket);
     }
 }
@@ -109,11 +116,13 @@ mod tests {
     use super::*;
     use crate::apply::apply;
     use crate::cluster::rows::{Purpose, RegionFacts, Timers};
+    use crate::codec;
     use crate::command::Command;
     use crate::command::envelope::Envelope;
     use crate::mem_store::MemStore;
     use crate::state::State;
     use crate::store::{Batch, Store};
+    use crate::tables::Table;
 
     fn initialized() -> State {
         let facts = RegionFacts {
@@ -147,7 +156,7 @@ mod tests {
         for (bucket, used) in &before.quota_use {
             rows.put(Table::QuotaUse, codec::row_key(bucket), codec::encode(&(bucket, used)));
         }
-        rows.put(Table::Meta, META_QUOTAS, codec::encode(&before.revision));
+        rows.put(Table::Meta, *b"quotas", codec::encode(&before.revision));
         rows.changes.extend(batch.changes);
         store.write(rows, false).expect("written");
         let read = State::load(&store).expect("read");

@@ -3,18 +3,13 @@
 mod apply;
 mod queries;
 
-use std::io;
 use std::sync::Arc;
 
 use keyward_quota::{BucketId, Quota, QuotaName, WindowUse};
 use rpds::RedBlackTreeMapSync;
 
 use crate::invariants::Found;
-use crate::load::{load_meta, load_table};
-use crate::store::{Store, Table};
-
-/// Key of the row with the revision of the quotas.
-const META_QUOTAS: &[u8] = b"quotas";
+use crate::tables::{Declaration, Schema};
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -35,15 +30,12 @@ impl QuotasPart {
     }
 }
 
-pub(crate) fn load(state: &mut QuotasPart, store: &dyn Store) -> io::Result<()> {
-    state.revision = load_meta(store, META_QUOTAS)?.unwrap_or_default();
-    load_table(store, Table::Quotas, |quota: Arc<Quota>| {
-        state.by_name.insert_mut(quota.name.clone(), quota);
-    })?;
-    load_table(store, Table::QuotaUse, |(bucket, used)| {
-        state.quota_use.insert_mut(bucket, used);
-    })
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[
+    apply::QuotasRow::DECLARATION,
+    apply::QuotasTable::DECLARATION,
+    apply::QuotaUseTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &QuotasPart, found: &mut Found) {
     for quota in state.quotas() {

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 use crate::outcome::{DONE, Outcome};
 use crate::records::RecordsPart;
-use crate::store::Table;
+use crate::tables::{big_endian, table};
 use crate::tx::Tx;
 
 /// The last heads of this many runs of a node are never thinned.
@@ -75,6 +75,15 @@ pub struct AuditChain {
     pub recorded_changes: u64,
 }
 
+table! {
+    /// The committed heads of each node's audit chain.
+    AuditChainsTable: AuditChains = 24, "audit_chains" in records::RecordsPart, since OLDEST,
+    backup Later, restore Keeps, link Ignores, budget Ignores;
+    row (NodeId, Arc<AuditChain>), key NodeId as big_endian;
+    key_of |(node, _)| *node;
+    index |part, (node, chain)| Arc::make_mut(&mut part.audit_chains).insert(node, chain);
+}
+
 impl AuditChain {
     fn add(&mut self, commit: &AuditCommit, now: Timestamp) -> Result<(), KmsError> {
         let AuditCommit { node, run, sequence, hash, .. } = *commit;
@@ -126,12 +135,12 @@ impl Tx<'_, RecordsPart> {
         let recorded = commit.recorded_changes.min(self.state.last_authored());
         Arc::make_mut(&mut chain).recorded_changes = recorded.max(chain.recorded_changes);
         self.note_losses(commit);
-        self.batch.put(Table::AuditChains, node.to_be_bytes(), codec::encode(&(node, &chain)));
+        self.batch.put::<AuditChainsTable>(&(node, Arc::clone(&chain)));
         if Arc::make_mut(&mut self.state.audit_chains).insert(node, chain).is_none() {
             let nodes = self.state.audit_chains.keys().rev().copied();
             let former = nodes.filter(|node| self.state.was_removed(*node));
             for node in former.skip(FORMER_MEMBERS_KEPT).collect::<Vec<_>>() {
-                self.batch.delete(Table::AuditChains, node.to_be_bytes());
+                self.batch.delete::<AuditChainsTable>(&node);
                 Arc::make_mut(&mut self.state.audit_chains).remove(&node);
             }
         }

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use crate::codec;
 use crate::ids::CallId;
 use crate::records::RecordsPart;
-use crate::store::Table;
+use crate::tables::{big_endian, table};
 use crate::tx::Tx;
 
 /// Beyond this many changes, one trail is enough. So members that cannot record fill no memory.
@@ -50,6 +50,16 @@ pub struct AuthoredChange {
     pub is_announced: bool,
 }
 
+table! {
+    /// Who has made the changes that too few audit trails have.
+    AuthorsTable: Authors = 33, "authors" in records::RecordsPart, since JOURNAL,
+    backup Later, restore Changes, link Ignores, budget Ignores;
+    row AuthoredChange, key u64 as big_endian;
+    key_of |change| change.number;
+    index |part, change| part.authored.insert_mut(change.number, change);
+    fn put_authored;
+}
+
 impl RecordsPart {
     /// Returns the changes after a number that too few audit trails have, in order.
     pub fn authored_after(&self, number: u64) -> impl Iterator<Item = &AuthoredChange> {
@@ -76,11 +86,6 @@ impl Tx<'_, RecordsPart> {
         }
     }
 
-    pub(crate) fn put_authored(&mut self, change: AuthoredChange) {
-        self.batch.put(Table::Authors, change.number.to_be_bytes(), codec::encode(&change));
-        self.state.authored.insert_mut(change.number, change);
-    }
-
     pub(super) fn remove_recorded_authors(&mut self) {
         let state = &*self.state;
         let members: std::collections::BTreeSet<_> =
@@ -93,7 +98,7 @@ impl Tx<'_, RecordsPart> {
         let end = recorded[(recorded.len() - 1) / 2].max(by_one.saturating_sub(WAITING_MAX));
         while let Some(number) = self.state.authored.first().map(|it| *it.0).filter(|it| *it <= end)
         {
-            self.batch.delete(Table::Authors, number.to_be_bytes());
+            self.batch.delete::<AuthorsTable>(&number);
             self.state.authored.remove_mut(&number);
         }
     }

@@ -11,11 +11,9 @@ use keyward_model::{NodeId, RegionVersion, Timestamp};
 use keyward_usage::{Gap, GapKind, time_text};
 use serde::{Deserialize, Serialize};
 
-use super::META_USAGE;
 use super::audit_chain::AuditCommit;
-use crate::codec;
 use crate::records::RecordsPart;
-use crate::store::Table;
+use crate::records::usage::UsageRow;
 use crate::tx::Tx;
 
 /// The most losses that are kept. Beyond that, the two oldest become one.
@@ -219,7 +217,7 @@ impl Tx<'_, RecordsPart> {
         if losses != state.usage.progress.losses {
             let progress = &mut self.state.usage.progress;
             Arc::make_mut(progress).losses = losses;
-            self.batch.put(Table::Meta, META_USAGE, codec::encode(progress));
+            self.batch.put::<UsageRow>(progress);
         }
     }
 }

@@ -7,22 +7,19 @@ mod totals;
 pub(crate) mod usage;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::NodeId;
 use rpds::RedBlackTreeMapSync;
 
+use self::usage::RecentUsage;
+use crate::invariants::Found;
+use crate::tables::{Declaration, Schema};
+
 pub use self::audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use self::authors::{Author, AuthoredChange};
 pub use self::losses::Loss;
-use self::usage::RecentUsage;
 pub use self::usage::UsageBatch;
-use crate::invariants::Found;
-use crate::load::load_table;
-use crate::store::{Store, Table};
-
-pub(crate) const META_USAGE: &[u8] = b"usage";
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -43,15 +40,15 @@ impl RecordsPart {
     }
 }
 
-pub(crate) fn load(state: &mut RecordsPart, store: &dyn Store) -> io::Result<()> {
-    state.usage = RecentUsage::load(store)?;
-    load_table(store, Table::Authors, |change: AuthoredChange| {
-        state.authored.insert_mut(change.number, change);
-    })?;
-    load_table(store, Table::AuditChains, |(node, chain)| {
-        Arc::make_mut(&mut state.audit_chains).insert(node, chain);
-    })
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[
+    usage::UsageRow::DECLARATION,
+    usage::RecentUsageTable::DECLARATION,
+    usage::UsageHistoryTable::DECLARATION,
+    usage::LifetimeRows::DECLARATION,
+    authors::AuthorsTable::DECLARATION,
+    audit_chain::AuditChainsTable::DECLARATION,
+];
 
 pub(crate) fn check(state: &RecordsPart, found: &mut Found) {
     for (node, chain) in state.audit_chains.iter() {

@@ -5,20 +5,14 @@ use std::sync::Arc;
 use keyward_model::Timestamp;
 use keyward_usage::{Hour, KeyLifetime, SERIES_PER_HOUR_MAX};
 
-use super::META_USAGE;
-use super::usage::{CALLS, LIFETIME, UsageBatch};
-use crate::codec;
+use super::usage::UsageBatch;
 use crate::outcome::{DONE, Outcome};
 use crate::records::RecordsPart;
-use crate::store::{Change, Table};
+use crate::records::usage::{LifetimeRows, RecentUsageTable, UsageHistoryTable, UsageRow};
 use crate::tx::Tx;
 
 /// The number of senders whose repeated batches are recognized.
 const SENDERS_MAX: usize = 64;
-
-fn history_row(hour: Hour, kind: u8, id: &[u8]) -> Vec<u8> {
-    [&hour.0.to_be_bytes()[..], &[kind], id].concat()
-}
 
 impl Tx<'_, RecordsPart> {
     /// Adds a batch to the totals, unless it was added before.
@@ -38,15 +32,11 @@ impl Tx<'_, RecordsPart> {
                 totals.size() < SERIES_PER_HOUR_MAX || totals.contains_key(series)
             });
             let series = if has_room { series.clone() } else { series.without_details() };
-            let row = codec::row_key(&(hour, &series));
-            self.batch.put(
-                Table::RecentUsage,
-                row,
-                codec::encode(&usage.add(hour, series, *counts)),
-            );
+            let total = usage.add(hour, series.clone(), *counts);
+            self.batch.put_at::<RecentUsageTable>(&(hour, series), &total);
         }
         self.archive_usage(now);
-        self.batch.put(Table::Meta, META_USAGE, codec::encode(&self.state.usage.progress));
+        self.batch.put::<UsageRow>(&self.state.usage.progress);
         DONE
     }
 
@@ -59,21 +49,17 @@ impl Tx<'_, RecordsPart> {
         {
             // A late batch adds another row for the same hour.
             Arc::make_mut(&mut usage.progress).history_rows += 1;
-            let row = history_row(hour, CALLS, &usage.progress.history_rows.to_be_bytes());
-            self.batch.put(
-                Table::UsageHistory,
-                row,
-                codec::encode(&totals.iter().collect::<Vec<_>>()),
-            );
+            let row = totals.iter().map(|(series, counts)| (series.clone(), *counts)).collect();
+            self.batch.put_at::<UsageHistoryTable>(&(hour, usage.progress.history_rows), &row);
             for series in totals.keys() {
-                self.batch.delete(Table::RecentUsage, codec::row_key(&(hour, series)));
+                self.batch.delete::<RecentUsageTable>(&(hour, series.clone()));
             }
             usage.totals.remove_mut(&(hour, account));
         }
         if usage.totals.size() < before.size() {
             let witnessed = Hour::of(self.state.clock.witnessed(self.date()));
             let oldest = witnessed.oldest_retained().0.to_be_bytes().to_vec();
-            self.batch.changes.push(Change::DeleteRange(Table::UsageHistory, vec![0], oldest));
+            self.batch.delete_range::<UsageHistoryTable>(vec![0], oldest);
         }
     }
 
@@ -85,12 +71,12 @@ impl Tx<'_, RecordsPart> {
         after: Option<Timestamp>,
         lifetime: &KeyLifetime,
     ) {
-        let row = |date| history_row(Hour::of(date), LIFETIME, key);
+        let row = |date| (Hour::of(date), key.to_vec());
         if let Some(date) = before {
-            self.batch.delete(Table::UsageHistory, row(date));
+            self.batch.delete::<LifetimeRows>(&row(date));
         }
         if let Some(date) = after {
-            self.batch.put(Table::UsageHistory, row(date), codec::encode(lifetime));
+            self.batch.put_at::<LifetimeRows>(&row(date), lifetime);
         }
     }
 }

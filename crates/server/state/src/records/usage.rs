@@ -17,16 +17,16 @@ use rpds::RedBlackTreeMapSync;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use super::META_USAGE;
 use super::losses::Losses;
 use crate::codec;
 use crate::records::RecordsPart;
-use crate::store::{Store, StoreSnapshot, Table};
+use crate::store::{StoreSnapshot, Table};
+use crate::tables::{Declaration, Schema, encoded, meta_row, table};
 
 /// Follows the hour in the key of a history row with totals of calls.
-pub(super) const CALLS: u8 = b'c';
+const CALLS: u8 = b'c';
 /// Follows the hour in the key of a history row with a [`KeyLifetime`].
-pub(super) const LIFETIME: u8 = b'k';
+const LIFETIME: u8 = b'k';
 
 /// Calls that a node has counted. The node sends a batch until it is acknowledged, and only then the
 /// next one. Serialized by position.
@@ -57,22 +57,52 @@ pub(crate) struct UsageProgress {
     pub(crate) losses: Losses,
 }
 
+fn history_row(hour: Hour, kind: u8, id: &[u8]) -> Vec<u8> {
+    [&hour.0.to_be_bytes()[..], &[kind], id].concat()
+}
+
+/// The other kind of row in [`Table::UsageHistory`]: the lifetime of a key that ends in an hour.
+pub(super) struct LifetimeRows;
+
+impl Schema for LifetimeRows {
+    type Part = RecordsPart;
+    type Key = (Hour, Vec<u8>);
+    type Row = KeyLifetime;
+    const KEY_BYTES: fn(&Self::Key) -> Vec<u8> = |(hour, key)| history_row(*hour, LIFETIME, key);
+    const DECLARATION: Declaration = UsageHistoryTable::DECLARATION.of_kind::<Self>("lifetime");
+}
+
 pub(crate) fn decode<T: DeserializeOwned>(bytes: &[u8]) -> io::Result<T> {
     codec::decode(bytes).map_err(|error| io::Error::other(format!("stored usage: {error}")))
 }
 
+meta_row! {
+    UsageRow: "usage" in records::RecordsPart, since OLDEST, backup Later;
+    (UsageProgress) = |part, row| part.usage.progress = Arc::new(row)
+}
+
+table! {
+    /// Totals of calls in the last hours.
+    RecentUsageTable: RecentUsage = 25, "recent_usage" in records::RecordsPart, since OLDEST,
+    backup Later, restore Keeps, link Ignores, budget Ignores;
+    row Counts, key (Hour, Series) as encoded;
+    load |part, rows| part.usage.load_totals(rows);
+}
+
+table! {
+    /// Older totals of calls, and lifetimes of keys. They are never loaded into memory.
+    UsageHistoryTable: UsageHistory = 26, "usage_history" in records::RecordsPart, since OLDEST,
+    backup WithOthers, restore Changes, link Changes, budget Ignores;
+    row Vec<(Series, Counts)> as "calls", key (Hour, u64) as |(hour, number)| history_row(*hour, CALLS, &number.to_be_bytes());
+}
+
 impl RecentUsage {
-    pub(crate) fn load(store: &dyn Store) -> io::Result<Self> {
-        let mut usage = Self::default();
-        if let Some(bytes) = store.get(Table::Meta, META_USAGE)? {
-            usage.progress = decode(&bytes)?;
-        }
-        store.scan(Table::RecentUsage, &mut |key, counts| {
+    fn load_totals(&mut self, rows: &dyn StoreSnapshot) -> io::Result<()> {
+        rows.scan(Table::RecentUsage, &mut |key, counts| {
             let (hour, series) = decode(key)?;
-            usage.add(hour, series, decode(counts)?);
+            self.add(hour, series, decode(counts)?);
             Ok(())
-        })?;
-        Ok(usage)
+        })
     }
 
     /// Adds to the total of a series, and returns the new total.

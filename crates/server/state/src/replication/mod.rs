@@ -12,19 +12,18 @@ mod merge;
 pub(crate) mod reconciliation;
 
 use std::collections::BTreeMap;
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::KeyId;
 use rpds::RedBlackTreeMapSync;
 
+use crate::invariants::Found;
+use crate::keys::multi_region::Epoch;
+use crate::tables::{Declaration, Schema};
+
 pub use self::feed::FeedEntry;
 pub use self::home_rows::{Comparison, HomeRow};
 pub use self::reconciliation::Reconciliation;
-use crate::invariants::Found;
-use crate::keys::multi_region::Epoch;
-use crate::load::load_table;
-use crate::store::{Store, Table};
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -34,9 +33,8 @@ pub struct ReplicationPart {
     reconciliations: RedBlackTreeMapSync<KeyId, BTreeMap<Epoch, Arc<Reconciliation>>>,
 }
 
-pub(crate) fn load(state: &mut ReplicationPart, store: &dyn Store) -> io::Result<()> {
-    load_table(store, Table::Reconciliations, |row| state.index_reconciliation(Arc::new(row)))
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[reconciliation::ReconciliationsTable::DECLARATION];
 
 pub(crate) fn check(state: &ReplicationPart, found: &mut Found) {
     for key in state.reconciliations.keys() {

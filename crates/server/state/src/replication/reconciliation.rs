@@ -13,7 +13,7 @@ use crate::keys::multi_region::{Epoch, ReplicationState, SharedProperties, Versi
 use crate::keys::rows::{Key, Rotation};
 use crate::outcome::{DONE, Outcome};
 use crate::replication::ReplicationPart;
-use crate::store::Table;
+use crate::tables::{Indexed, table};
 use crate::tx::Tx;
 
 /// The most reports about one key that wait for a decision. A further report replaces the newest.
@@ -38,8 +38,18 @@ pub struct Reconciliation {
     pub noticed: Timestamp,
 }
 
-fn reconciliation_row(entry: &Reconciliation) -> Vec<u8> {
-    codec::row_key(&(entry.key, &entry.lost.version.epoch))
+table! {
+    /// Changes that were lost in promotions and wait for a decision.
+    ReconciliationsTable: Reconciliations = 14, "reconciliations" in replication::ReplicationPart, since OLDEST,
+    backup AtOnce, restore Keeps, link Changes, budget Ignores;
+    row Reconciliation, key (KeyId, Option<Epoch>) as reconciliation_row;
+    key_of |entry| (entry.key, Some(entry.lost.version.epoch.clone()));
+    index |part, entry| part.index_reconciliation(Arc::new(entry));
+    fn put_reconciliation;
+}
+
+fn reconciliation_row((key, epoch): &(KeyId, Option<Epoch>)) -> Vec<u8> {
+    epoch.as_ref().map_or_else(|| key.bytes().to_vec(), |epoch| codec::row_key(&(key, epoch)))
 }
 
 impl ReplicationPart {
@@ -177,21 +187,15 @@ impl Tx<'_, ReplicationPart> {
         DONE
     }
 
-    pub(crate) fn put_reconciliation(&mut self, entry: Reconciliation) {
-        self.batch.put(Table::Reconciliations, reconciliation_row(&entry), codec::encode(&entry));
-        self.state.index_reconciliation(Arc::new(entry));
-    }
-
     fn remove_reconciliation(&mut self, entry: &Reconciliation) {
-        self.batch.delete(Table::Reconciliations, reconciliation_row(entry));
+        self.batch.delete::<ReconciliationsTable>(&ReconciliationsTable::KEY_OF(entry));
         let mut left = self.state.reconciliations.get(&entry.key).cloned().unwrap_or_default();
         left.remove(&entry.lost.version.epoch);
         // Earlier versions stored one report per key, in a row that is named by the key's id alone.
         // Delete that row, and store the remaining reports under their present names.
-        self.batch.delete(Table::Reconciliations, *entry.key.bytes());
+        self.batch.delete::<ReconciliationsTable>(&(entry.key, None));
         for other in left.values() {
-            let row = reconciliation_row(other);
-            self.batch.put(Table::Reconciliations, row, codec::encode(&**other));
+            self.batch.put::<ReconciliationsTable>(other);
         }
         if left.is_empty() {
             self.state.reconciliations.remove_mut(&entry.key);

@@ -127,7 +127,7 @@ impl Tx<'_, State> {
             && self.state.key_use(&key) != Some(last)
             && self.fits_version(last)
         {
-            self.keys().put_key_use(key, *last);
+            self.keys().put_key_use((key, *last));
         }
     }
 

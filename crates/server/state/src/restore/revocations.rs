@@ -141,7 +141,7 @@ impl Tx<'_, State> {
                 unlisted_changes: 0,
             };
             self.identities()
-                .put_break_glass(*account, BreakGlass { opening: Some(opening), ..seal.clone() });
+                .put_break_glass((*account, BreakGlass { opening: Some(opening), ..seal.clone() }));
             ended.seals.push(*account);
         }
         Ok(())

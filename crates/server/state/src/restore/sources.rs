@@ -101,7 +101,7 @@ impl RestoreSource {
     pub fn read(store: &dyn StoreSnapshot, unapplied: &[Envelope]) -> io::Result<Self> {
         let mut rows = SourceRows::default();
         let is_needed =
-            |it: &Table| it.is_in_memory() || matches!(it, Table::Tokens | Table::Journal);
+            |it: &Table| it.is_in_memory() || matches!(*it, Table::Tokens | Table::Journal);
         for table in Table::STATE.into_iter().filter(is_needed) {
             store.scan(table, &mut |key, value| {
                 rows.add(table, key, value);

@@ -1,29 +1,21 @@
 //! Writes receipts, and limits their memory.
 
-use std::sync::Arc;
-
 use keyward_model::limits::{
     RECEIPT_BYTES_PER_ACCOUNT_MAX, RECEIPT_BYTES_PER_ACCOUNT_MIN, RECEIPT_BYTES_PER_REGION_MAX,
 };
 
-use super::receipts::{CallAttempt, Receipt};
-use crate::codec;
+use super::receipts::CallAttempt;
 use crate::ids::CallId;
 use crate::retries::RetriesPart;
-use crate::store::Table;
+use crate::retries::receipts::ReceiptsTable;
 use crate::tx::Tx;
 
 /// The most expired receipts that one command removes, so that it stays short after a pause.
 const EXPIRED_PER_COMMAND_MAX: usize = 256;
 
 impl Tx<'_, RetriesPart> {
-    pub(crate) fn put_receipt(&mut self, receipt: Receipt) {
-        self.batch.put(Table::Receipts, receipt.attempt.id, codec::encode(&receipt));
-        self.state.receipts.insert(Arc::new(receipt));
-    }
-
     fn remove_receipt(&mut self, id: &CallId) {
-        self.batch.delete(Table::Receipts, *id);
+        self.batch.delete::<ReceiptsTable>(id);
         self.state.receipts.remove(id);
     }
 
@@ -56,14 +48,17 @@ impl Tx<'_, RetriesPart> {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use keyward_model::{AccountId, EntityKind, Timestamp};
 
     use super::*;
     use crate::identities::entity::Entity;
     use crate::outcome::Reply;
-    use crate::retries::receipts::Subject;
+    use crate::retries::receipts::{Receipt, Subject};
     use crate::state::State;
     use crate::store::{Batch, Change};
+    use crate::tables::Table;
 
     fn account(number: u8) -> AccountId {
         format!("{number:012}").parse().unwrap()

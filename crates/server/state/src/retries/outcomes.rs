@@ -1,5 +1,6 @@
 //! The outcomes of recent commands, so that a repeated command is applied once.
 
+use std::io;
 use std::sync::Arc;
 
 use keyward_model::limits::{OUTCOME_KEPT_MS, OUTCOMES_KEPT_MAX};
@@ -9,7 +10,8 @@ use crate::codec;
 use crate::ids::CommandId;
 use crate::outcome::Outcome;
 use crate::retries::RetriesPart;
-use crate::store::Table;
+use crate::store::{StoreSnapshot, Table};
+use crate::tables::{Schema, raw, table};
 use crate::tx::Tx;
 
 /// The most by which one command can age the recorded outcomes, in milliseconds, however far Region
@@ -19,7 +21,26 @@ const OUTCOME_GAP_MAX_MS: i64 = 60_000;
 /// for the thread that applies commands.
 const EXPIRED_PER_COMMAND_MAX: usize = 256;
 
+table! {
+    /// Outcomes of recent commands.
+    OutcomesTable: Outcomes = 7, "outcomes" in retries::RetriesPart, since OLDEST,
+    backup Later, restore Omits, link Ignores, budget Ignores;
+    row (Timestamp, Outcome), key CommandId as raw;
+    load RetriesPart::load_outcomes;
+}
+
 impl RetriesPart {
+    fn load_outcomes(&mut self, rows: &dyn StoreSnapshot) -> io::Result<()> {
+        rows.scan(Table::Outcomes, &mut |id, bytes| {
+            let id = CommandId::try_from(id)
+                .map_err(|_| io::Error::other("table outcomes: a row key has the wrong length"))?;
+            let kept = OutcomesTable::decode(bytes)?;
+            self.outcome_ages.insert_mut((kept.0, id), ());
+            self.outcomes.insert_mut(id, Arc::new(kept));
+            Ok(())
+        })
+    }
+
     /// Returns the outcome of a recently applied command.
     #[must_use]
     pub fn outcome(&self, id: &CommandId) -> Option<&Outcome> {
@@ -46,11 +67,8 @@ impl Tx<'_, RetriesPart> {
         recorded_at: Timestamp,
     ) {
         let recorded = (recorded_at, outcome.clone());
-        self.batch.put(
-            Table::Outcomes,
-            id,
-            codec::encode_with_details(self.state.version(), &recorded),
-        );
+        let row = codec::encode_with_details(self.state.version(), &recorded);
+        self.batch.put_bytes::<OutcomesTable>(&id, row);
         self.state.outcomes.insert_mut(id, Arc::new(recorded));
         self.state.outcome_ages.insert_mut((recorded_at, id), ());
         let is_gradual = self.state.version() >= RegionVersion::GRADUAL_EXPIRY;
@@ -63,7 +81,7 @@ impl Tx<'_, RetriesPart> {
             left = left.saturating_sub(1);
             self.state.outcome_ages.remove_mut(&(time, id));
             self.state.outcomes.remove_mut(&id);
-            self.batch.delete(Table::Outcomes, id);
+            self.batch.delete::<OutcomesTable>(&id);
         }
     }
 }

@@ -18,6 +18,7 @@ use crate::keys::grants::{Grant, GrantId};
 use crate::keys::rows::{Alias, Key};
 use crate::outcome::Reply;
 use crate::retries::RetriesPart;
+use crate::tables::{raw, table};
 
 /// The memory of a receipt with its index entries, without its subject. Changing this number needs
 /// a Region version.
@@ -48,6 +49,16 @@ pub struct Receipt {
     pub reply: Reply,
     /// What the command has created or removed.
     pub subject: Subject,
+}
+
+table! {
+    /// Receipts of recent calls, for their retries.
+    ReceiptsTable: Receipts = 28, "receipts" in retries::RetriesPart, since SAFE_RETRIES,
+    backup Later, restore Omits, link Ignores, budget Ignores;
+    row Receipt, key CallId as raw;
+    key_of |receipt| receipt.attempt.id;
+    index |part, receipt| part.receipts.insert(Arc::new(receipt));
+    fn put_receipt;
 }
 
 /// What a retry needs besides the [`Reply`]: something new for its response, or a removed row for

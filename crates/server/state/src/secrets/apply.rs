@@ -1,16 +1,12 @@
 //! The steps of a replacement of secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::Arc;
 
 use keyward_model::{ErrorCode, KmsError};
 
-use super::META_SECRET_REPLACEMENT;
 use super::replacement::{NewSecrets, ReplacementProgress, SecretReplacement, SecretsCommand};
-use crate::codec;
 use crate::outcome::{DONE, Outcome};
 use crate::secrets::SecretsPart;
-use crate::store::Table;
 use crate::tx::Tx;
 
 /// The most sessions that one command ends, so that a command stays short.
@@ -153,10 +149,5 @@ impl Tx<'_, SecretsPart> {
         row.node_certificates = certificates.map(|(node, it)| (*node, it.serial.clone())).collect();
         row.replaced = Some(self.now);
         Ok(())
-    }
-
-    pub(crate) fn put_secret_replacement(&mut self, row: SecretReplacement) {
-        self.batch.put(Table::Meta, META_SECRET_REPLACEMENT, codec::encode(&row));
-        self.state.replacement = Some(Arc::new(row));
     }
 }

@@ -3,18 +3,14 @@
 mod apply;
 pub(crate) mod replacement;
 
-use std::io;
 use std::sync::Arc;
+
+use crate::invariants::Found;
+use crate::tables::{Declaration, Schema};
 
 pub use self::replacement::{
     NewSecrets, ReplacementProgress, ReplacementStep, SecretReplacement, SecretsCommand,
 };
-use crate::invariants::Found;
-use crate::load::load_meta;
-use crate::store::Store;
-
-/// Key of the row with the last replacement of secrets.
-const META_SECRET_REPLACEMENT: &[u8] = b"secret_replacement";
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -33,10 +29,8 @@ impl SecretsPart {
     }
 }
 
-pub(crate) fn load(state: &mut SecretsPart, store: &dyn Store) -> io::Result<()> {
-    state.replacement = load_meta(store, META_SECRET_REPLACEMENT)?;
-    Ok(())
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[replacement::SecretReplacementRow::DECLARATION];
 
 pub(crate) fn check(state: &SecretsPart, found: &mut Found) {
     if let Some(last) = &state.replacement {

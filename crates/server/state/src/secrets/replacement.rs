@@ -16,6 +16,7 @@ use crate::keys::rows::Key;
 use crate::links::rows::RegionKey;
 use crate::secrets::SecretsPart;
 use crate::stores::rows::KeyStore;
+use crate::tables::meta_row;
 
 /// The last replacement of the Region's secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,6 +44,12 @@ pub struct SecretReplacement {
     pub snapshot_for: Option<Vec<u8>>,
     /// When no step was left.
     pub completed: Option<Timestamp>,
+}
+
+meta_row! {
+    SecretReplacementRow: "secret_replacement" in secrets::SecretsPart, since HISTORIES, backup AtOnce;
+    fn put_secret_replacement(SecretReplacement) =
+        |part, row| part.replacement = Some(Arc::new(row))
 }
 
 /// What replaces the exposed secrets. They take effect together, so that the new authority never

@@ -10,11 +10,10 @@ use super::command::StoreChange;
 use super::rows::{
     HsmRegistration, KeyStore, PendingKey, PinStatus, StoreBackend, StoreRow, TokenTask,
 };
-use crate::codec;
 use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome, Reply};
-use crate::store::Table;
 use crate::stores::StoresPart;
+use crate::stores::rows::KeyStoresTable;
 use crate::tx::Tx;
 
 /// Returns the URI of a proxy, in a form in which equal ones are equal.
@@ -251,13 +250,8 @@ impl Tx<'_, StoresPart> {
         self.put_store_row(StoreRow::Store(Arc::new(store)));
     }
 
-    pub(crate) fn put_store_row(&mut self, row: StoreRow) {
-        self.batch.put(Table::KeyStores, row.slot(), codec::encode(&row));
-        self.state.index_store_row(row);
-    }
-
     pub(crate) fn remove_store_row(&mut self, row: &StoreRow) {
-        self.batch.delete(Table::KeyStores, row.slot());
+        self.batch.delete::<KeyStoresTable>(&row.slot());
         self.state.unindex_store_row(row);
     }
 }

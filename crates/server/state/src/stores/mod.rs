@@ -8,20 +8,19 @@ mod queries;
 mod registrations;
 pub(crate) mod rows;
 
-use std::io;
 use std::sync::Arc;
 
 use keyward_model::{CustomKeyStoreId, KeyId};
 use rpds::RedBlackTreeMapSync as Map;
+
+use crate::invariants::Found;
+use crate::tables::{Declaration, Schema};
 
 pub use self::command::{HsmChange, KeyStoreCommand, LoginOutcome, NewStoredKey, StoreChange};
 pub use self::rows::{
     HsmRegistration, KeyStore, LoginClaim, PendingKey, PinStatus, StoreBackend, StoredKey,
     TokenTask,
 };
-use crate::invariants::Found;
-use crate::load::load_table;
-use crate::store::{Store, Table};
 
 /// The part's rows and indexes, and the parts before it.
 #[derive(Clone, Debug, Default, PartialEq)]
@@ -36,9 +35,8 @@ pub struct StoresPart {
     credential_deletion: u64,
 }
 
-pub(crate) fn load(state: &mut StoresPart, store: &dyn Store) -> io::Result<()> {
-    load_table(store, Table::KeyStores, |row| state.index_store_row(row))
-}
+/// The part's tables and its rows of `meta`, in the order in which they are loaded.
+pub(crate) const ROWS: &[Declaration] = &[rows::KeyStoresTable::DECLARATION];
 
 pub(crate) fn check(state: &StoresPart, found: &mut Found) {
     for store in state.key_stores() {

@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::budgets::sizes::Charged;
 use crate::codec;
 use crate::ids::Fingerprint;
+use crate::tables::{raw, table};
 
 /// A PKCS#11 token that operators offer to accounts. Callers know only its cluster id.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -149,6 +150,16 @@ pub(crate) enum StoreRow {
     Pending(#[serde(with = "codec::Requires::<9>")] Arc<PendingKey>),
     /// The number of the last deletion of a credential ([`crate::KeysPart::deletion_count`]).
     CredentialDeletion(#[serde(with = "codec::Requires::<9>")] u64),
+}
+
+table! {
+    /// Custom key stores, registered tokens, and the keys that wait in tokens.
+    KeyStoresTable: KeyStores = 30, "key_stores" in stores::StoresPart, since KEY_STORES,
+    backup AtOnce, restore Changes, link Changes, budget Counts;
+    row StoreRow, key Vec<u8> as raw;
+    key_of StoreRow::slot;
+    index |part, row| part.index_store_row(row);
+    fn put_store_row;
 }
 
 impl StoreRow {

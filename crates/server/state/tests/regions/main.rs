@@ -211,7 +211,8 @@ impl TestRegion {
         let cursor = Cursor { history, index, made, run: 0 };
         let principals =
             rows.iter().filter_map(|entry| other.state.replicated_principal(entry)).collect();
-        let authorities = rows.iter().filter_map(State::replicated_authority).collect();
+        let authorities =
+            rows.iter().filter_map(keyward_state::ReplicationPart::replicated_authority).collect();
         let views = rows.iter().filter_map(|entry| match entry {
             FeedEntry::Key(row) => other.state.view_of(&row.key),
             _ => None,
@@ -262,7 +263,10 @@ impl TestRegion {
     /// Returns the outside authorities that the Region knows, as it replicates them.
     fn authorities(&self) -> Vec<OutsideAuthority> {
         let entries: Vec<FeedEntry<'_>> = self.state.feed_after(0).collect();
-        let mut known: Vec<_> = entries.iter().filter_map(State::replicated_authority).collect();
+        let mut known: Vec<_> = entries
+            .iter()
+            .filter_map(keyward_state::ReplicationPart::replicated_authority)
+            .collect();
         known.sort_by_key(|row| (row.fingerprint, row.home_id));
         known
     }

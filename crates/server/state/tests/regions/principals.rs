@@ -202,8 +202,10 @@ fn a_malicious_region_cannot_grant_access_to_another_region() {
     test.regions[0].run(disable).expect("disabled");
     test.settle();
     let entries: Vec<FeedEntry<'_>> = test.regions[2].state.feed_after(0).collect();
-    let own_authority =
-        entries.iter().find_map(State::replicated_authority).expect("its authority");
+    let own_authority = entries
+        .iter()
+        .find_map(keyward_state::ReplicationPart::replicated_authority)
+        .expect("its authority");
     let principals: Vec<_> = entries
         .iter()
         .filter_map(|entry| test.regions[2].state.replicated_principal(entry))

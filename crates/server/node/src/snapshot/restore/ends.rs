@@ -182,7 +182,7 @@ impl Ends {
         let states = || sources.states().chain([backup]);
         let is_last =
             |state: &&State| !states().any(|it| it.succeeds(state) && !state.succeeds(it));
-        for record in states().filter(is_last).flat_map(State::store_records) {
+        for record in states().filter(is_last).flat_map(|it| it.store_records()) {
             for (name, place) in &record.unmerged {
                 let is_known =
                     self.unmerged.iter().any(|it| it.name == *name) || self.merged.contains(name);

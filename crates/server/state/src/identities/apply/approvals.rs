@@ -7,11 +7,9 @@ use keyward_model::limits::{
 };
 use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, RegionVersion, Timestamp};
 
-use crate::codec;
-use crate::identities::approval::{Approval, ApprovalRule, ApproverProof};
-use crate::identities::{IdentitiesPart, META_APPROVAL_RULE};
+use crate::identities::IdentitiesPart;
+use crate::identities::approval::{Approval, ApprovalsTable, ApproverProof};
 use crate::outcome::{ApprovalStatus, DONE, Outcome, Reply, VoidCause};
-use crate::store::Table;
 use crate::tx::Tx;
 
 pub(crate) fn invalid_state(message: String) -> Outcome {
@@ -24,18 +22,12 @@ pub(crate) fn has_same_policies(states: [&IdentitiesPart; 2], request: &Approval
 }
 
 impl Tx<'_, IdentitiesPart> {
-    fn put_approval(&mut self, approval: Approval) {
-        self.batch.put(Table::Approvals, approval.id.as_bytes(), codec::encode(&approval));
-        self.state.earlier.footprint.put(self.state.approvals.get(&approval.id), &approval);
-        Arc::make_mut(&mut self.state.approvals).insert(approval.id.clone(), Arc::new(approval));
-    }
-
     pub(crate) fn remove_approvals(&mut self, matches: impl Fn(&Approval) -> bool) {
         for (id, approval) in
             Arc::make_mut(&mut self.state.approvals).extract_if(.., |_, one| matches(one))
         {
             self.state.earlier.footprint.remove(&*approval);
-            self.batch.delete(Table::Approvals, id);
+            self.batch.delete::<ApprovalsTable>(&id);
         }
     }
 
@@ -233,11 +225,6 @@ impl Tx<'_, IdentitiesPart> {
         };
         self.put_approval(Approval { reason: reason.to_owned(), ..Approval::clone(known) });
         DONE
-    }
-
-    pub(crate) fn put_approval_rule(&mut self, rule: Option<&ApprovalRule>) {
-        self.batch.put(Table::Meta, META_APPROVAL_RULE, codec::encode(&rule));
-        self.state.approval_rule = rule.cloned().map(Arc::new);
     }
 }
 

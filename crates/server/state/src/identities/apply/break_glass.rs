@@ -1,11 +1,8 @@
 //! Sealing and opening break-glass.
 
-use std::sync::Arc;
-
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError};
 
 use super::approvals::invalid_state;
-use crate::codec;
 use crate::identities::IdentitiesPart;
 use crate::identities::break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Openers,
@@ -14,22 +11,12 @@ use crate::identities::built_in::BUILT_IN_PREFIX;
 use crate::identities::entity::Entity;
 use crate::identities::session::NewSession;
 use crate::outcome::{DONE, Outcome};
-use crate::store::Table;
 use crate::tx::Tx;
 
 /// Maximum number of changes that an opening lists. It only counts further ones.
 const LISTED_CHANGES_MAX: usize = 500;
 
 impl Tx<'_, IdentitiesPart> {
-    pub(crate) fn put_break_glass(&mut self, account: AccountId, seal: BreakGlass) {
-        self.batch.put(
-            Table::BreakGlass,
-            codec::row_key(&account),
-            codec::encode(&(account, &seal)),
-        );
-        Arc::make_mut(&mut self.state.break_glass).insert(account, seal);
-    }
-
     pub(crate) fn seal_break_glass(
         &mut self,
         account: AccountId,
@@ -57,7 +44,10 @@ impl Tx<'_, IdentitiesPart> {
             }
         }
         let openers = openers.clone();
-        self.put_break_glass(account, BreakGlass { secret_hash, seconds, opening: None, openers });
+        self.put_break_glass((
+            account,
+            BreakGlass { secret_hash, seconds, opening: None, openers },
+        ));
         DONE
     }
 
@@ -83,7 +73,7 @@ impl Tx<'_, IdentitiesPart> {
         };
         keepers.consents.retain(|one| one.keeper.principal != consent.keeper.principal);
         keepers.consents.push(consent.clone());
-        self.put_break_glass(account, seal);
+        self.put_break_glass((account, seal));
         DONE
     }
 
@@ -104,7 +94,7 @@ impl Tx<'_, IdentitiesPart> {
             true => opening.changes.push(change.clone()),
             false => opening.unlisted_changes = opening.unlisted_changes.saturating_add(1),
         }
-        self.put_break_glass(account, BreakGlass { opening: Some(opening), ..seal });
+        self.put_break_glass((account, BreakGlass { opening: Some(opening), ..seal }));
         DONE
     }
 
@@ -125,7 +115,7 @@ impl Tx<'_, IdentitiesPart> {
             changes: Vec::new(),
             unlisted_changes: 0,
         };
-        self.put_break_glass(account, BreakGlass { opening: Some(opening), ..seal });
+        self.put_break_glass((account, BreakGlass { opening: Some(opening), ..seal }));
         DONE
     }
 }

@@ -6,13 +6,11 @@ use std::sync::Arc;
 use keyward_model::{RegionVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::codec;
 use crate::identities::IdentitiesPart;
-use crate::identities::entity::Entity;
-use crate::identities::rows::{AccessKey, Principal};
+use crate::identities::entity::{EntitiesTable, Entity};
+use crate::identities::rows::{AccessKey, ForeignPrincipalsTable, Principal, PrincipalsTable};
 use crate::identities::session::EXPIRED_SESSION_KEPT_MS;
 use crate::ids::HomeId;
-use crate::store::Table;
 use crate::tx::Tx;
 
 /// How long a Region with links keeps a tombstone, even if all linked Regions have it. One of them
@@ -102,19 +100,19 @@ impl IdentitiesPart {
 
 impl Tx<'_, IdentitiesPart> {
     fn remove_name(&mut self, entity: &Entity, principal: Option<Principal>) -> Option<Principal> {
-        self.batch.delete(Table::Entities, codec::row_key(&(entity.home, &entity.arn)));
+        self.batch.delete::<EntitiesTable>(&(entity.home, entity.arn.clone()));
         self.state.remove_entity(&entity.home, &entity.arn);
         let principal = principal?;
         let state = &mut *self.state;
         state.earlier.remove_from_feed(principal.feed_index);
         state.earlier.footprint.remove(&principal);
         if entity.home == state.region_id() {
-            self.batch.delete(Table::Principals, principal.arn.as_str());
+            self.batch.delete::<PrincipalsTable>(&principal.arn);
             state.principals.remove(principal.arn.as_str());
             Some(principal)
         } else {
             let slot = (principal.arn, entity.home);
-            self.batch.delete(Table::ForeignPrincipals, codec::row_key(&slot));
+            self.batch.delete::<ForeignPrincipalsTable>(&slot);
             state.foreign.remove_mut(&slot);
             state.release_foreign_entries(entity.home, 1 + principal.certificates.len());
             None

@@ -11,15 +11,13 @@ use keyward_model::limits::{
 use keyward_model::{EntityKind, ErrorCode, KmsError, RegionVersion, Timestamp};
 use keyward_policy::{PrincipalName, eq_ignore_case};
 
-use crate::codec;
 use crate::identities::IdentitiesPart;
 use crate::identities::built_in::BUILT_IN_PREFIX;
 use crate::identities::document::Document;
-use crate::identities::entity::{Entity, EntityChange, REGION_ENTITY_BYTES_MAX};
+use crate::identities::entity::{EntitiesTable, Entity, EntityChange, REGION_ENTITY_BYTES_MAX};
 use crate::identities::oidc_provider::PROVIDERS_PER_ACCOUNT_MAX;
 use crate::identities::rows::{Principal, PrincipalKinds};
 use crate::outcome::{DONE, Outcome, Reply};
-use crate::store::Table;
 use crate::tx::Tx;
 
 fn already_exists(entity: &Entity) -> KmsError {
@@ -327,18 +325,14 @@ impl Tx<'_, IdentitiesPart> {
     }
 
     pub(crate) fn put_entity(&mut self, entity: Entity) {
-        self.batch.put(
-            Table::Entities,
-            codec::row_key(&(entity.home, &entity.arn)),
-            codec::encode(&entity),
-        );
+        self.batch.put::<EntitiesTable>(&entity);
         self.remove_outdated_issuer_keys(&entity);
         self.state.index_entity(Arc::new(entity));
     }
 
     /// Removes an entity that its home Region no longer has, without a tombstone.
     pub(crate) fn remove_lost_entity(&mut self, lost: &Entity) {
-        self.batch.delete(Table::Entities, codec::row_key(&(lost.home, &lost.arn)));
+        self.batch.delete::<EntitiesTable>(&(lost.home, lost.arn.clone()));
         self.remove_outdated_issuer_keys(&lost.tombstone());
         self.state.remove_entity(&lost.home, &lost.arn);
     }

@@ -8,13 +8,11 @@ use keyward_model::{
 use keyward_sealed::SealedToken;
 
 use super::rotation::{check_on_demand_limit, check_symmetric};
-use crate::codec;
 use crate::keys::KeysPart;
 use crate::keys::import::{ImportOptions, ImportType, MaterialDeletion};
 use crate::keys::multi_region::MultiRegionKey;
-use crate::keys::rows::{Key, Material, RotationKind};
+use crate::keys::rows::{Key, Material, RotationKind, TokensTable};
 use crate::outcome::{DONE, Outcome, Reply};
-use crate::store::Table;
 use crate::tx::Tx;
 
 fn invalid_state(message: String) -> KmsError {
@@ -172,7 +170,7 @@ impl Tx<'_, KeysPart> {
         let number = self.state.deletion_count() + 1;
         let account = (self.state.version() >= RegionVersion::GUARDS).then_some(key.account);
         let deletion = MaterialDeletion { material, deleted: self.now, number, account };
-        self.batch.delete(Table::Tokens, material.bytes());
+        self.batch.delete::<TokensTable>(&material);
         self.put_material_deletion(deletion);
     }
 
@@ -223,14 +221,5 @@ impl Tx<'_, KeysPart> {
         if let Some(row) = self.state.multi_region(&id) {
             self.publish_multi_region(MultiRegionKey::clone(row));
         }
-    }
-
-    pub(crate) fn put_material_deletion(&mut self, deletion: MaterialDeletion) {
-        self.batch.put(
-            Table::MaterialDeletions,
-            deletion.material.bytes(),
-            codec::encode(&deletion),
-        );
-        self.state.index_material_deletion(deletion);
     }
 }

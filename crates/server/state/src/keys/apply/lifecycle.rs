@@ -163,7 +163,7 @@ impl Tx<'_, KeysPart> {
         token: &SealedToken,
     ) -> Result<(), KmsError> {
         if token.as_bytes().is_empty() {
-            self.batch.scrubbed.push(*material);
+            self.batch.note_scrubbed(*material);
             return Ok(());
         }
         let known =
@@ -231,7 +231,7 @@ impl Tx<'_, KeysPart> {
         for (key, used) in uses {
             let known = self.state.key_use(key);
             if self.state.key(key).is_some() && known.is_none_or(|known| known.at < used.at) {
-                self.put_key_use(*key, *used);
+                self.put_key_use((*key, *used));
             }
         }
         DONE
