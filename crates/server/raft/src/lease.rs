@@ -323,6 +323,9 @@ impl LeaseManager {
     /// last applied membership.
     pub fn on_applied(&self, index: u64, committed: &Membership, now: Duration) {
         let mut inner = self.inner.lock();
+        if index < self.cell.applied() {
+            crate::report_broken("the state that calls see never goes back");
+        }
         self.cell.set_applied(index);
         if inner.committed != *committed {
             inner.committed = committed.clone();
@@ -543,6 +546,13 @@ impl LeaseManager {
         let Some(leading) = &inner.leading else { return };
         if !leading.first_applied || leading.transferring {
             return;
+        }
+        let is_sound = inner.follower_lease.is_none() && self.cell.fence() >= leading.first_index;
+        if !is_sound && !on(Bug::KeepLeaseAsLeader) && !on(Bug::GrantBeforeOwnEntry) {
+            crate::report_broken(
+                "a leader serves under no other leader's lease, and from its own first entry on",
+            );
+            return self.cell.end_now();
         }
         let duration = if on(Bug::LongSelfLease) { self.ttl() } else { self.leader_lease() };
         let mut until = self.quorum_ack(inner, now) + holder_duration(duration);

@@ -76,3 +76,12 @@ pub use state_machine::APPLIED as POSITION_ROW;
 pub use state_machine::VisibleState;
 pub use types::{LeaderId, NodeEnv};
 pub use witness::{Witness, Witnessed};
+
+/// Reports a defect of Keyward. Tests stop here, and a node in production goes on.
+fn report_broken(invariant: &'static str) {
+    debug_assert!(false, "an invariant is broken: {invariant}");
+    tracing::error!(
+        invariant,
+        "an invariant is broken, which is a defect of Keyward: please report it"
+    );
+}

@@ -208,6 +208,9 @@ impl<E: NodeEnv> StateMachine<E> {
             state.applied = entry.log_id.index;
             responses.push((responder, outcome));
         }
+        for invariant in &batch.broken_invariants {
+            crate::report_broken(invariant);
+        }
         if on(Bug::AppliedOutsideBatch) {
             let mut before = Batch::default();
             before.put(Table::Meta, APPLIED, wire::encode(&position));

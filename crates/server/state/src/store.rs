@@ -24,6 +24,8 @@ pub struct Batch {
     pub changes: Vec<Change>,
     /// The materials whose tokens the log no longer had. The journal names them, as on the nodes that wrote them.
     pub scrubbed: Vec<keyward_model::KeyMaterialId>,
+    /// The invariants that the changes have broken. The node reports them, and writes the batch anyway.
+    pub broken_invariants: Vec<&'static str>,
 }
 
 impl Batch {

@@ -28,13 +28,15 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         return first.clone();
     }
     let before = state.time;
-    Tx::new(state, batch, before).take_time(envelope);
+    let mut tx = Tx::new(state, batch, before);
+    let start = tx.start();
+    tx.take_time(envelope);
     let now = state.time;
     let recorded_at = state.outcome_time(before, now);
     let mut tx = Tx::new(state, batch, now);
     tx.retries().remove_expired_receipts();
     let (unchanged, reviewed) = (tx.before_change(), tx.state_under_review());
-    let command = &envelope.command;
+    let (command, running) = (&envelope.command, tx.start());
     let outcome = match (&envelope.call, &envelope.author) {
         (Some(attempt), _) => tx.run_once(attempt, command),
         (None, Some(author)) if !command.is_preliminary() => {
@@ -42,12 +44,22 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
         }
         (None, _) => tx.run_within_budgets(command),
     };
+    if outcome.is_err() {
+        tx.check_rejection(&running);
+    }
+    if let Command::MergeFeed { .. }
+    | Command::AdoptHomeRows { .. }
+    | Command::RenewSecrets { .. } = command
+    {
+        tx.check_merge(&running);
+    }
     if let Some(before) = reviewed.filter(|_| tx.has_urgent_change(&unchanged)) {
         tx.void_outdated_approvals(&before);
     }
     let author = tx.note_author(envelope, &outcome);
     tx.record_change(&unchanged, (envelope.id, envelope.writer), author);
     tx.retries().record_outcome(envelope.id, &outcome, recorded_at);
+    tx.check_command(&start);
     outcome
 }
 

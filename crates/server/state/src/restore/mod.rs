@@ -109,8 +109,10 @@ pub fn restore(
 ) -> Result<EndedAccess, KmsError> {
     let now = state.time;
     let mut tx = Tx::new(state, batch, now);
+    let start = tx.start();
     tx.replace_roots(plan)?;
     let ended = tx.restore_contents(plan)?;
+    tx.check_restore(&start);
     match tx.state.domain_keys.values().find(|key| key.sealed.copies.is_empty()) {
         Some(key) => Err(unsealable(key.sealed.id)),
         None => Ok(ended),

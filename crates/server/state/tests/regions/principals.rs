@@ -2,7 +2,7 @@
 
 use keyward_model::{ErrorCode, PrincipalArn, Timestamp};
 use keyward_state::{
-    Command, Cursor, FeedEntry, ForeignPrincipal, OutsideAuthority, PrincipalKinds, State,
+    Command, Cursor, FeedEntry, ForeignPrincipal, OutsideAuthority, PrincipalKinds,
 };
 
 use super::{MultiRegionTest, arn, error_code, merge_from, region_name};
