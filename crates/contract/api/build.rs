@@ -54,6 +54,8 @@ fn main() -> Result<(), Box<dyn Error>> {
     let out = PathBuf::from(env::var("OUT_DIR")?);
     fs::write(out.join("operations.rs"), generator.generate(&operations)?)?;
 
+    fs::write(out.join("subjects.rs"), generator.subjects()?)?;
+
     let mut descriptors = compiler.file_descriptor_set();
     descriptors
         .file
@@ -134,6 +136,17 @@ impl Generator {
         }
         let rpc = options.get_extension(&self.declaration);
         Ok(rpc.as_message().expect("the option is a message").clone())
+    }
+
+    fn subjects(&self) -> Result<String, Box<dyn Error>> {
+        let all = self.pool.get_enum_by_name("keyward.options.Rpc.Subject").ok_or("no Subject")?;
+        let names: String =
+            all.values().skip(1).map(|it| it.name().to_upper_camel_case() + ",").collect();
+        Ok(format!(
+            "/// What an RPC changes. It is `Unguarded` if no rule can guard it.
+            #[derive(Clone, Copy, PartialEq, Eq, Debug)]
+            pub enum Subject {{ {names} Unguarded }}"
+        ))
     }
 
     /// Returns the operations of the key service, sorted by number.

@@ -10,7 +10,8 @@ use heck::{ToLowerCamelCase, ToSnakeCase};
 use protox::prost_reflect::MethodDescriptor;
 
 /// The services that have adapters of their own.
-const OTHERS: [&str; 5] = ["KeyService", "DataPlane", "AccessService", "PeerService", "LinkService"];
+const OTHERS: [&str; 5] =
+    ["KeyService", "DataPlane", "AccessService", "PeerService", "LinkService"];
 
 fn main() -> Result<(), Box<dyn Error>> {
     let proto = PathBuf::from(env::var("CARGO_MANIFEST_DIR")?).join("../../../proto");
@@ -35,15 +36,22 @@ fn main() -> Result<(), Box<dyn Error>> {
         writeln!(routes, ".add_service({server}.max_decoding_message_size(REQUEST_BYTES_MAX))")?;
     }
     writeln!(code, "pub(crate) const SECRET_FIELDS: &[&str] = &{secrets:?};")?;
-    writeln!(code, "pub(crate) fn add_services(routes: Routes, handlers: &Arc<Handlers>) -> Routes {{ routes{routes} }}")?;
+    writeln!(
+        code,
+        "pub(crate) fn add_services(routes: Routes, handlers: &Arc<Handlers>) -> Routes {{ routes{routes} }}"
+    )?;
     Ok(fs::write(PathBuf::from(env::var("OUT_DIR")?).join("adapters.rs"), code)?)
 }
 
 /// Returns a list in the option `rpc`.
 fn declared(method: &MethodDescriptor, list: &str) -> Vec<String> {
-    let option = method.parent_pool().get_extension_by_name("keyward.options.rpc").expect("the option");
+    let option =
+        method.parent_pool().get_extension_by_name("keyward.options.rpc").expect("the option");
     let rpc = method.options().get_extension(&option).into_owned();
-    let values = rpc.as_message().and_then(|rpc| rpc.get_field_by_name(list)).expect("a field of the option");
+    let values = rpc
+        .as_message()
+        .and_then(|rpc| rpc.get_field_by_name(list))
+        .expect("a field of the option");
     values.as_list().into_iter().flatten().filter_map(|it| it.as_str().map(str::to_owned)).collect()
 }
 
@@ -61,7 +69,8 @@ fn adapter(method: &MethodDescriptor, is_of_invited: bool) -> String {
     }
     let recorded: String = declared(method, "recorded").iter().map(|it| parameter(it)).collect();
     let secrets = declared(method, "secret").into_iter();
-    let wipe: String = secrets.map(|it| format!("request.get_mut().{}.zeroize();", it.to_snake_case())).collect();
+    let wipe: String =
+        secrets.map(|it| format!("request.get_mut().{}.zeroize();", it.to_snake_case())).collect();
     let serve = if is_of_invited { "serve_invited" } else { "serve" };
     // A handler neither takes nor returns a message without fields.
     let r = if request.fields().len() == 0 { "" } else { "r" };
@@ -82,12 +91,16 @@ fn adapter(method: &MethodDescriptor, is_of_invited: bool) -> String {
 /// Returns the name and the optional text of an entry of `recorded`.
 fn parameter(entry: &str) -> String {
     let (entry, form) = entry.split_once(':').unwrap_or((entry, "text"));
-    let (name, path) = entry.split_once('=').map_or((None, entry), |(name, path)| (Some(name), path));
-    let (outer, field) = path.split_once('.').map_or((None, path), |(outer, field)| (Some(outer), field));
+    let (name, path) =
+        entry.split_once('=').map_or((None, entry), |(name, path)| (Some(name), path));
+    let (outer, field) =
+        path.split_once('.').map_or((None, path), |(outer, field)| (Some(outer), field));
     let name = name.unwrap_or(field).to_lower_camel_case();
     let text = format!("parameters::{form}(&r.{})", field.to_snake_case());
     match outer {
-        Some(outer) => format!("({name:?}, r.{}.as_ref().and_then(|r| {text})),", outer.to_snake_case()),
+        Some(outer) => {
+            format!("({name:?}, r.{}.as_ref().and_then(|r| {text})),", outer.to_snake_case())
+        }
         None => format!("({name:?}, {text}),"),
     }
 }

@@ -5,8 +5,12 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use futures_util::Stream;
+use keyward_connection::{PeerIdentity, Terminator};
+use keyward_env::RealEnv;
 use keyward_model::limits::REQUEST_BYTES_MAX;
 use keyward_model::{KmsError, Region};
+use keyward_service::{Kms, OperatorCall};
+use keyward_state::{InvitationId, Purpose, Timers};
 use tonic::service::Routes;
 use tonic::{Request, Status};
 
@@ -102,4 +106,3 @@ impl Handlers {
         respond(self.kms.call_operator(call, invitation, handler).await, id)
     }
 }
-

@@ -1,17 +1,11 @@
-//! `keyward.v1.AuditService`: translates between gRPC and the service.
-
-use std::sync::Arc;
+//! `keyward.v1.AuditService`: translates between its messages and the service.
 
 use keyward_audit::{Filter, Order, TokenFilter};
 use keyward_model::{KmsError, Timestamp};
 use keyward_proto::v1;
-use keyward_proto::v1::audit_service_server::AuditService;
-use tonic::Request;
+use keyward_service::{OperatorCall, Pruning};
 
-use crate::common::RpcResult;
-use crate::operator::OperatorServiceHandler;
-
-pub(crate) struct AuditServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
+use crate::adapters::{Handled, Handlers};
 
 fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
     if request.limit == Some(0) {
@@ -35,105 +29,62 @@ fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
     filter.check().map(|()| filter)
 }
 
-#[tonic::async_trait]
-impl AuditService for AuditServiceHandler {
-    async fn get_audit_heads(
-        &self,
-        request: Request<v1::GetAuditHeadsRequest>,
-    ) -> RpcResult<v1::GetAuditHeadsResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.trails.audit_heads(call).await.map(|chains| {
-                    let chains = chains.into_iter().map(|(node, chain)| v1::AuditChain {
-                        node_id: node,
-                        member: self.0.kms.node().has_member(node),
-                        member_until_ms: chain.member_until.map(|time| time.0),
-                        crashes_ms: chain.crashes.iter().map(|time| time.0).collect(),
-                        first_sequence: chain.committed.first,
-                        heads: chain
-                            .committed
-                            .heads
-                            .iter()
-                            .map(|head| v1::AuditHead {
-                                sequence: head.sequence,
-                                hash: head.hash.into(),
-                            })
-                            .collect(),
-                    });
-                    v1::GetAuditHeadsResponse {
-                        region: self.0.region.to_string(),
-                        chains: chains.collect(),
-                    }
-                })
-            })
-            .await
+impl Handlers {
+    pub async fn get_audit_heads(&self, call: OperatorCall) -> Handled<v1::GetAuditHeadsResponse> {
+        let chains = self.kms.trails.audit_heads(call).await?;
+        let chains = chains.into_iter().map(|(node, chain)| {
+            let heads = chain
+                .committed
+                .heads
+                .iter()
+                .map(|it| v1::AuditHead { sequence: it.sequence, hash: it.hash.into() });
+            v1::AuditChain {
+                node_id: node,
+                member: self.kms.node().has_member(node),
+                member_until_ms: chain.member_until.map(|time| time.0),
+                crashes_ms: chain.crashes.iter().map(|time| time.0).collect(),
+                first_sequence: chain.committed.first,
+                heads: heads.collect(),
+            }
+        });
+        Ok(v1::GetAuditHeadsResponse { region: self.region.to_string(), chains: chains.collect() })
     }
 
-    async fn query_audit_trail(
+    pub async fn query_audit_trail(
         &self,
-        request: Request<v1::QueryAuditTrailRequest>,
-    ) -> RpcResult<v1::QueryAuditTrailResponse> {
-        let r = request.get_ref();
-        let node = r.node_id;
-        let parameters = vec![("nodeId", node.to_string())];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                let page = match filter(r.clone()) {
-                    Ok(filter) => self.0.kms.trails.query_audit_trail(call, node, filter).await,
-                    Err(error) => Err(error),
-                };
-
-                page.map(|page| v1::QueryAuditTrailResponse {
-                    records: page
-                        .records
-                        .into_iter()
-                        .map(|entry| v1::AuditRecord { sequence: entry.sequence, json: entry.line })
-                        .collect(),
-                    damage: page.damage,
-                    remaining: page
-                        .remaining
-                        .map(|left| v1::SequenceRange { start: left.start, end: left.end }),
-                })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::QueryAuditTrailRequest,
+    ) -> Handled<v1::QueryAuditTrailResponse> {
+        let page = self.kms.trails.query_audit_trail(call, r.node_id, filter(r.clone())?).await?;
+        let records = page
+            .records
+            .into_iter()
+            .map(|it| v1::AuditRecord { sequence: it.sequence, json: it.line });
+        let remaining = page.remaining.map(|it| v1::SequenceRange { start: it.start, end: it.end });
+        Ok(v1::QueryAuditTrailResponse {
+            records: records.collect(),
+            damage: page.damage,
+            remaining,
+        })
     }
 
-    async fn prune_audit_trail(
+    pub async fn prune_audit_trail(
         &self,
-        request: Request<v1::PruneAuditTrailRequest>,
-    ) -> RpcResult<v1::PruneAuditTrailResponse> {
-        let v1::PruneAuditTrailRequest { node_id, keep_days, without_backup } = *request.get_ref();
-        let parameters = vec![
-            ("nodeId", node_id.to_string()),
-            ("keepDays", keep_days.to_string()),
-            ("withoutBackup", without_backup.to_string()),
-        ];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                let pruning = keyward_service::Pruning { keep_days, without_backup };
-                let removed_records =
-                    self.0.kms.trails.prune_audit_trail(call, node_id, pruning).await?;
-                Ok(v1::PruneAuditTrailResponse { removed_records })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::PruneAuditTrailRequest,
+    ) -> Handled<v1::PruneAuditTrailResponse> {
+        let pruning = Pruning { keep_days: r.keep_days, without_backup: r.without_backup };
+        let removed_records = self.kms.trails.prune_audit_trail(call, r.node_id, pruning).await?;
+        Ok(v1::PruneAuditTrailResponse { removed_records })
     }
 
-    async fn verify_audit_trail(
+    pub async fn verify_audit_trail(
         &self,
-        request: Request<v1::VerifyAuditTrailRequest>,
-    ) -> RpcResult<v1::VerifyAuditTrailResponse> {
-        let r = request.get_ref();
-        let (node, previous) = (r.node_id, r.previous.as_deref());
-        let parameters = vec![("nodeId", node.to_string())];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                self.0
-                    .kms
-                    .trails
-                    .verify_audit_trail(call, node, previous)
-                    .await
-                    .map(|json| v1::VerifyAuditTrailResponse { json })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::VerifyAuditTrailRequest,
+    ) -> Handled<v1::VerifyAuditTrailResponse> {
+        let json =
+            self.kms.trails.verify_audit_trail(call, r.node_id, r.previous.as_deref()).await?;
+        Ok(v1::VerifyAuditTrailResponse { json })
     }
 }

@@ -6,6 +6,7 @@ use std::time::Duration;
 use http::header::USER_AGENT;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use keyward_api::Rpc;
+use keyward_connection::{CertifiedPrincipal, PeerIdentity, PeerInfo};
 use keyward_env::RealEnv;
 use keyward_model::limits::{
     CALL_TIMEOUT_DEFAULT, CALL_TIMEOUT_MAX, INVOCATION_ID_HEADER, working_time,
@@ -19,7 +20,7 @@ use tonic::{Request, Response, Status};
 
 use crate::connection::ConnectionContext;
 use crate::errors::status;
-use keyward_connection::{CertifiedPrincipal, PeerIdentity, PeerInfo};
+use crate::parameters::Parameters;
 
 /// The response header with the request id, under which the audit trail records the call.
 const REQUEST_ID: &str = "keyward-request-id";
@@ -200,9 +201,6 @@ pub(crate) fn request_id_header(request_id: [u8; 16]) -> (HeaderName, HeaderValu
     id.set_sensitive(true);
     (NAME, id)
 }
-
-/// The request parameters that the audit trail records.
-pub(crate) type Parameters = Vec<(&'static str, String)>;
 
 /// Describes the request of an operator or an invited machine for the pipeline.
 pub(crate) fn operator_request(

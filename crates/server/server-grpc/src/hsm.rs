@@ -1,25 +1,19 @@
-//! `keyward.v1.HsmService`: translates between gRPC and the service.
+//! `keyward.v1.HsmService`: translates between its messages and the service.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 
 use keyward_api::date;
 use keyward_model::{AccountId, KmsError, key_arn};
 use keyward_proto::v1;
-use keyward_proto::v1::hsm_service_server::HsmService;
-use keyward_service::{StoreOverview, StoreReport};
+use keyward_service::{OperatorCall, StoreOverview, StoreReport};
 use keyward_state::{
     Fingerprint, HsmChange, HsmRegistration, KeyStore, State, StoreBackend, TokenTask,
 };
-use tonic::Request;
 
-use crate::common::RpcResult;
-use crate::operator::OperatorServiceHandler;
+use crate::adapters::{Handled, Handlers};
 
 /// The most keys that wait to be destroyed which the list names for one token.
 const LISTED_KEYS_MAX: usize = 100;
-
-pub(crate) struct HsmServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
 
 fn parse_accounts(texts: &[String]) -> Result<BTreeSet<AccountId>, KmsError> {
     let accounts: Result<_, _> = texts.iter().map(|text| text.parse()).collect();
@@ -99,77 +93,25 @@ fn store_message(
     }
 }
 
-#[tonic::async_trait]
-impl HsmService for HsmServiceHandler {
-    async fn register_hsm(
-        &self,
-        request: Request<v1::RegisterHsmRequest>,
-    ) -> RpcResult<v1::RegisterHsmResponse> {
-        let r = request.get_ref();
-        let parameters = vec![
-            ("clusterId", r.cluster_id.clone()),
-            ("module", r.module.clone()),
-            ("label", r.label.clone()),
-            ("accounts", r.accounts.join(",")),
-        ];
-        let register = |call| async move {
-            self.0.kms.key_stores.register_hsm(call, parse_registration(r)?).await?;
-            Ok(v1::RegisterHsmResponse {})
-        };
-        self.0.serve(&request, parameters, register).await
+impl Handlers {
+    pub async fn register_hsm(&self, call: OperatorCall, r: &v1::RegisterHsmRequest) -> Handled {
+        self.kms.key_stores.register_hsm(call, parse_registration(r)?).await
     }
 
-    async fn update_hsm(
-        &self,
-        request: Request<v1::UpdateHsmRequest>,
-    ) -> RpcResult<v1::UpdateHsmResponse> {
-        let r = request.get_ref();
-        let joined = |accounts: &[String]| (!accounts.is_empty()).then(|| accounts.join(","));
-        let parameters = [
-            ("clusterId", Some(r.cluster_id.clone())),
-            ("module", r.module.clone()),
-            ("label", r.label.clone()),
-            ("serial", r.serial.clone()),
-            ("addAccounts", joined(&r.add_accounts)),
-            ("removeAccounts", joined(&r.remove_accounts)),
-            ("trustAnchorSha256", r.trust_anchor_sha256.clone()),
-        ];
-        let parameters = parameters.into_iter().filter_map(|(name, value)| Some((name, value?)));
-        let parameters = parameters.collect();
-        let update = |call| async move {
-            self.0.kms.key_stores.update_hsm(call, r.cluster_id.clone(), parse_change(r)?).await?;
-            Ok(v1::UpdateHsmResponse {})
-        };
-        self.0.serve(&request, parameters, update).await
+    pub async fn update_hsm(&self, call: OperatorCall, r: &v1::UpdateHsmRequest) -> Handled {
+        self.kms.key_stores.update_hsm(call, r.cluster_id.clone(), parse_change(r)?).await
     }
 
-    async fn remove_hsm(
-        &self,
-        request: Request<v1::RemoveHsmRequest>,
-    ) -> RpcResult<v1::RemoveHsmResponse> {
-        let r = request.get_ref();
-        let parameters =
-            vec![("clusterId", r.cluster_id.clone()), ("abandonKeys", r.abandon_keys.to_string())];
-        let remove = |call| async move {
-            self.0.kms.key_stores.remove_hsm(call, r.cluster_id.clone(), r.abandon_keys).await?;
-            Ok(v1::RemoveHsmResponse {})
-        };
-        self.0.serve(&request, parameters, remove).await
+    pub async fn remove_hsm(&self, call: OperatorCall, r: &v1::RemoveHsmRequest) -> Handled {
+        self.kms.key_stores.remove_hsm(call, r.cluster_id.clone(), r.abandon_keys).await
     }
 
-    async fn list_hsms(
-        &self,
-        request: Request<v1::ListHsmsRequest>,
-    ) -> RpcResult<v1::ListHsmsResponse> {
-        let list = |call| async move {
-            let all = self.0.kms.key_stores.overview(call).await;
-            let stores =
-                all.stores.iter().map(|(store, report)| store_message(&all, store, report));
-            Ok(v1::ListHsmsResponse {
-                hsms: all.state.hsms().map(|hsm| hsm_message(&all.state, hsm)).collect(),
-                stores: stores.collect(),
-            })
-        };
-        self.0.serve(&request, Vec::new(), list).await
+    pub async fn list_hsms(&self, call: OperatorCall) -> Handled<v1::ListHsmsResponse> {
+        let all = self.kms.key_stores.overview(call).await;
+        let stores = all.stores.iter().map(|(store, report)| store_message(&all, store, report));
+        Ok(v1::ListHsmsResponse {
+            hsms: all.state.hsms().map(|hsm| hsm_message(&all.state, hsm)).collect(),
+            stores: stores.collect(),
+        })
     }
 }

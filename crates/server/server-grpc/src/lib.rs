@@ -11,8 +11,8 @@
 //! * `server.rs` assembles the services, and `connection.rs` routes requests to them.
 //! * `key_service.rs` serves the operations of AWS KMS, and `data_plane.rs` their streams.
 //! * `access.rs` serves the actions of IAM and STS.
-//! * `operator.rs`, `quota.rs`, `region.rs`, `audit.rs`, `secrets.rs` and `snapshot.rs` serve
-//!   operators.
+//! * `adapters.rs` passes the RPCs of operators through the pipeline, with what `parameters.rs` and
+//!   `request_fields.rs` show of them. Their handlers are in one file for each service, such as `quota.rs`.
 //! * `peer.rs` and `link.rs` carry the messages between nodes and between Regions. `join.rs` serves
 //!   machines that join.
 //! * `errors.rs` maps each error to a gRPC status. `health.rs` serves health checks.
@@ -23,6 +23,7 @@
 //! [`PeerService`]: keyward_proto::v1::peer_service_server::PeerService
 
 mod access;
+mod adapters;
 mod audit;
 mod budgets;
 mod cluster_status;
@@ -41,6 +42,7 @@ mod key_service;
 mod link;
 mod old_paths;
 mod operator;
+mod parameters;
 mod peer;
 mod quota;
 mod region;

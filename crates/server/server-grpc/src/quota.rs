@@ -1,20 +1,12 @@
-//! `keyward.v1.QuotaService`: translates between gRPC and the service.
-
-use std::sync::Arc;
+//! `keyward.v1.QuotaService`: translates between its messages and the service.
 
 use keyward_model::KmsError;
 use keyward_proto::v1;
-use keyward_proto::v1::quota_service_server::QuotaService;
 use keyward_quota::{Limit, PROFILES_AS_OF, Profile, Quota, QuotaName, Scope};
-use keyward_service::{BucketUsage, QuotaUsage};
-use tonic::Request;
+use keyward_service::{BucketUsage, OperatorCall, QuotaUsage};
 
+use crate::adapters::{Handled, Handlers};
 use crate::budgets;
-use crate::common::{Parameters, RpcResult};
-use crate::operator::OperatorServiceHandler;
-
-/// Handles operators' calls about quotas.
-pub(crate) struct QuotaServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
 
 fn parse_name(name: Option<v1::QuotaName>) -> Result<QuotaName, KmsError> {
     let name = name.ok_or_else(|| KmsError::missing("name"))?;
@@ -80,149 +72,66 @@ fn usage_message(bucket: &BucketUsage) -> v1::BucketUsage {
     }
 }
 
-/// Returns what the audit trail records of a quota's name.
-fn name_parameters(name: Option<&v1::QuotaName>) -> Parameters {
-    let Some(name) = name else { return Vec::new() };
-    let mut parameters = vec![("scope", name.scope.clone()), ("covers", name.covers.clone())];
-    parameters.extend(name.holder.clone().map(|holder| ("holder", holder)));
-    parameters
-}
-
-/// Returns what the audit trail records of a quota's limits.
-fn limits_parameter(request: &v1::SetQuotaRequest) -> String {
-    let limits = request.limits.iter().map(|l| format!("{} a {}", l.limit, l.window));
-    limits.collect::<Vec<_>>().join(", ")
-}
-
-#[tonic::async_trait]
-impl QuotaService for QuotaServiceHandler {
-    async fn set_quota(
+impl Handlers {
+    pub async fn set_quota(
         &self,
-        request: Request<v1::SetQuotaRequest>,
-    ) -> RpcResult<v1::SetQuotaResponse> {
-        let r = request.get_ref();
-        let mut parameters = name_parameters(r.name.as_ref());
-        parameters.push(("limits", limits_parameter(r)));
-        self.0
-            .serve(&request, parameters, |call| async move {
-                match parse_quota(r.clone()) {
-                    Ok(quota) => self.0.kms.quotas.put_quota(call, quota).await,
-                    Err(error) => Err(error),
-                }
-                .map(|quota| v1::SetQuotaResponse { quota: Some(quota_message(&quota)) })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::SetQuotaRequest,
+    ) -> Handled<v1::SetQuotaResponse> {
+        let quota = self.kms.quotas.put_quota(call, parse_quota(r.clone())?).await?;
+        Ok(v1::SetQuotaResponse { quota: Some(quota_message(&quota)) })
     }
 
-    async fn set_budget(
-        &self,
-        request: Request<v1::SetBudgetRequest>,
-    ) -> RpcResult<v1::SetBudgetResponse> {
-        let r = request.get_ref();
-        let mut parameters = vec![("scope", r.scope.clone())];
-        parameters.extend(r.account.clone().map(|account| ("account", account)));
-        parameters.extend(r.limit_bytes.map(|bytes| ("limitBytes", bytes.to_string())));
-        self.0
-            .serve(&request, parameters, |call| async move {
-                self.0.kms.quotas.set_budget(call, budgets::parse_scope(r)?, r.limit_bytes).await?;
-                Ok(v1::SetBudgetResponse {})
-            })
-            .await
+    pub async fn set_budget(&self, call: OperatorCall, r: &v1::SetBudgetRequest) -> Handled {
+        self.kms.quotas.set_budget(call, budgets::parse_scope(r)?, r.limit_bytes).await
     }
 
-    async fn list_budgets(
+    pub async fn list_budgets(
         &self,
-        request: Request<v1::ListBudgetsRequest>,
-    ) -> RpcResult<v1::ListBudgetsResponse> {
-        let r = request.get_ref();
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                let account = r.account.as_deref().map(budgets::parse_account).transpose()?;
-                Ok(budgets::list_message(self.0.kms.quotas.list_budgets(&call, account)))
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::ListBudgetsRequest,
+    ) -> Handled<v1::ListBudgetsResponse> {
+        let account = r.account.as_deref().map(budgets::parse_account).transpose()?;
+        Ok(budgets::list_message(self.kms.quotas.list_budgets(&call, account)))
     }
 
-    async fn delete_quota(
-        &self,
-        request: Request<v1::DeleteQuotaRequest>,
-    ) -> RpcResult<v1::DeleteQuotaResponse> {
-        let r = request.get_ref();
-        let parameters = name_parameters(r.name.as_ref());
-        self.0
-            .serve(&request, parameters, |call| async move {
-                match parse_name(r.name.clone()) {
-                    Ok(name) => self.0.kms.quotas.delete_quota(call, name).await,
-                    Err(error) => Err(error),
-                }
-                .map(|()| v1::DeleteQuotaResponse {})
-            })
-            .await
+    pub async fn delete_quota(&self, call: OperatorCall, r: &v1::DeleteQuotaRequest) -> Handled {
+        self.kms.quotas.delete_quota(call, parse_name(r.name.clone())?).await
     }
 
-    async fn list_quotas(
-        &self,
-        request: Request<v1::ListQuotasRequest>,
-    ) -> RpcResult<v1::ListQuotasResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0
-                    .kms
-                    .quotas
-                    .list_quotas(call, quota_message)
-                    .await
-                    .map(|quotas| v1::ListQuotasResponse { quotas })
-            })
-            .await
+    pub async fn list_quotas(&self, call: OperatorCall) -> Handled<v1::ListQuotasResponse> {
+        Ok(v1::ListQuotasResponse {
+            quotas: self.kms.quotas.list_quotas(call, quota_message).await?,
+        })
     }
 
-    async fn apply_quota_profile(
+    pub async fn apply_quota_profile(
         &self,
-        request: Request<v1::ApplyQuotaProfileRequest>,
-    ) -> RpcResult<v1::ApplyQuotaProfileResponse> {
-        let r = request.get_ref();
-        let profile = r.profile.clone();
-        let parameters = vec![("profile", profile.clone())];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                self.0.kms.quotas.apply_quota_profile(call, &profile).await.map(|count| {
-                    v1::ApplyQuotaProfileResponse {
-                        quotas: u32::try_from(count).unwrap_or(u32::MAX),
-                    }
-                })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::ApplyQuotaProfileRequest,
+    ) -> Handled<v1::ApplyQuotaProfileResponse> {
+        let count = self.kms.quotas.apply_quota_profile(call, &r.profile).await?;
+        Ok(v1::ApplyQuotaProfileResponse { quotas: u32::try_from(count).unwrap_or(u32::MAX) })
     }
 
-    async fn list_quota_profiles(
+    pub async fn list_quota_profiles(
         &self,
-        request: Request<v1::ListQuotaProfilesRequest>,
-    ) -> RpcResult<v1::ListQuotaProfilesResponse> {
-        self.0
-            .serve(&request, Vec::new(), |_| async move {
-                let profiles = Profile::all().map(|profile| v1::QuotaProfile {
-                    name: profile.name,
-                    symmetric_per_second: profile.symmetric,
-                    as_of: PROFILES_AS_OF.to_owned(),
-                });
-                Ok(v1::ListQuotaProfilesResponse { profiles: profiles.collect() })
-            })
-            .await
+        _: OperatorCall,
+    ) -> Handled<v1::ListQuotaProfilesResponse> {
+        let profiles = Profile::all().map(|profile| v1::QuotaProfile {
+            name: profile.name,
+            symmetric_per_second: profile.symmetric,
+            as_of: PROFILES_AS_OF.to_owned(),
+        });
+        Ok(v1::ListQuotaProfilesResponse { profiles: profiles.collect() })
     }
 
-    async fn get_quota_usage(
-        &self,
-        request: Request<v1::GetQuotaUsageRequest>,
-    ) -> RpcResult<v1::GetQuotaUsageResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.quotas.quota_usage(call).await.map(|QuotaUsage { buckets, missing }| {
-                    v1::GetQuotaUsageResponse {
-                        buckets: buckets.iter().map(usage_message).collect(),
-                        missing_nodes: missing,
-                    }
-                })
-            })
-            .await
+    pub async fn get_quota_usage(&self, call: OperatorCall) -> Handled<v1::GetQuotaUsageResponse> {
+        let QuotaUsage { buckets, missing: missing_nodes } =
+            self.kms.quotas.quota_usage(call).await?;
+        Ok(v1::GetQuotaUsageResponse {
+            buckets: buckets.iter().map(usage_message).collect(),
+            missing_nodes,
+        })
     }
 }

@@ -1,32 +1,24 @@
-//! `keyward.v1.RegionService`: translates between gRPC and the service.
-
-use std::sync::Arc;
+//! `keyward.v1.RegionService`: translates between its messages and the service.
 
 use keyward_api::date;
 use keyward_model::KmsError;
 use keyward_proto::v1;
-use keyward_proto::v1::region_service_server::RegionService;
 use keyward_service::{
-    Decision, ExposedAccessKeys, HistoryReport, LinkInfo, OperatorCall, RegionsStatus,
+    Decision, ExposedAccessKeys, HistoryReport, LinkInfo, OperatorCall, PeerBundle, RegionsStatus,
     parse_link_trust,
 };
 use keyward_state::{LinkTrust, Reconciliation};
-use tonic::Request;
 
-use crate::common::RpcResult;
-use crate::operator::OperatorServiceHandler;
+use crate::adapters::{Handled, Handlers};
 
-/// Handles operators' calls about other Regions.
-pub(crate) struct RegionServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
-
-impl RegionServiceHandler {
-    async fn add(
+impl Handlers {
+    async fn link(
         &self,
         call: OperatorCall,
         bundle: v1::PeerBundle,
         trust: Option<LinkTrust>,
     ) -> Result<(keyward_model::Region, v1::AddRegionResponse), KmsError> {
-        let links = &self.0.kms.links;
+        let links = &self.kms.links;
         let has_former_authority = links.is_former_authority(&call, &bundle.ca_certificate);
         let (name, id) = links
             .add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust)
@@ -62,17 +54,6 @@ fn history_message(report: HistoryReport) -> v1::DescribeHistoryResponse {
         unchecked_regions: report.unchecked.iter().map(ToString::to_string).collect(),
         unmerged_snapshots: report.unmerged_snapshots,
     }
-}
-
-fn bundle_parameters(bundle: &v1::PeerBundle) -> Vec<(&'static str, String)> {
-    vec![
-        ("endpoints", bundle.endpoints.join(",")),
-        ("authority", hex::encode(keyward_authority::fingerprint(&bundle.ca_certificate))),
-    ]
-}
-
-fn trust_parameters(trust: &v1::LinkTrust) -> [(&'static str, String); 2] {
-    [("accounts", trust.accounts.join(",")), ("keys", trust.keys.clone())]
 }
 
 fn exposed_message(exposed: &ExposedAccessKeys) -> v1::ExposedAccessKeys {
@@ -138,251 +119,141 @@ fn reconciliation_message(entry: &Reconciliation) -> v1::Reconciliation {
     }
 }
 
-#[tonic::async_trait]
-impl RegionService for RegionServiceHandler {
-    async fn get_peer_bundle(
-        &self,
-        request: Request<v1::GetPeerBundleRequest>,
-    ) -> RpcResult<v1::GetPeerBundleResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.links.peer_bundle(call).await.map(|bundle| v1::GetPeerBundleResponse {
-                    region: bundle.region.to_string(),
-                    region_id: hex::encode(bundle.region_id),
-                    peer_bundle: Some(v1::PeerBundle {
-                        ca_certificate: bundle.ca_certificate,
-                        attestation: bundle.attestation,
-                        endpoints: bundle.endpoints,
-                    }),
-                })
-            })
-            .await
+impl Handlers {
+    pub async fn get_peer_bundle(&self, call: OperatorCall) -> Handled<v1::GetPeerBundleResponse> {
+        let PeerBundle { region, region_id, ca_certificate, attestation, endpoints } =
+            self.kms.links.peer_bundle(call).await?;
+        Ok(v1::GetPeerBundleResponse {
+            region: region.to_string(),
+            region_id: hex::encode(region_id),
+            peer_bundle: Some(v1::PeerBundle { ca_certificate, attestation, endpoints }),
+        })
     }
 
-    async fn add_region(
+    pub async fn add_region(
         &self,
-        request: Request<v1::AddRegionRequest>,
-    ) -> RpcResult<v1::AddRegionResponse> {
-        let r = request.get_ref();
-        let bundle = r.peer_bundle.clone().unwrap_or_default();
-        self.0
-            .serve(&request, bundle_parameters(&bundle), |call| async move {
-                self.add(call, bundle, None).await.map(|(_, added)| added)
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::AddRegionRequest,
+    ) -> Handled<v1::AddRegionResponse> {
+        Ok(self.link(call, r.peer_bundle.clone().unwrap_or_default(), None).await?.1)
     }
 
-    async fn add_narrow_region(
+    pub async fn add_narrow_region(
         &self,
-        request: Request<v1::AddNarrowRegionRequest>,
-    ) -> RpcResult<v1::AddNarrowRegionResponse> {
-        let r = request.get_ref().clone();
-        let (bundle, trust) = (r.peer_bundle.unwrap_or_default(), r.trust.unwrap_or_default());
-        let mut parameters = bundle_parameters(&bundle);
-        parameters.extend(trust_parameters(&trust));
-        self.0
-            .serve(&request, parameters, |call| async move {
-                let trust = parse_link_trust(&trust.accounts, &trust.keys)?;
-                let (region, added) = self.add(call.clone(), bundle, Some(trust)).await?;
-                let exposed = self.0.kms.links.exposed_after_change(&call, &region).await?;
-                Ok(v1::AddNarrowRegionResponse {
-                    region: added.region,
-                    region_id: added.region_id,
-                    has_former_authority: added.has_former_authority,
-                    access_keys_to_replace: Some(exposed_message(&exposed)),
-                })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::AddNarrowRegionRequest,
+    ) -> Handled<v1::AddNarrowRegionResponse> {
+        let (bundle, trust) =
+            (r.peer_bundle.clone().unwrap_or_default(), r.trust.clone().unwrap_or_default());
+        let trust = parse_link_trust(&trust.accounts, &trust.keys)?;
+        let (region, added) = self.link(call.clone(), bundle, Some(trust)).await?;
+        let exposed = self.kms.links.exposed_after_change(&call, &region).await?;
+        Ok(v1::AddNarrowRegionResponse {
+            region: added.region,
+            region_id: added.region_id,
+            has_former_authority: added.has_former_authority,
+            access_keys_to_replace: Some(exposed_message(&exposed)),
+        })
     }
 
-    async fn trust_region(
+    pub async fn trust_region(
         &self,
-        request: Request<v1::TrustRegionRequest>,
-    ) -> RpcResult<v1::TrustRegionResponse> {
-        let r = request.get_ref();
-        let mut parameters = vec![("region", r.region.clone()), ("wide", r.wide.to_string())];
-        parameters.extend(r.trust.iter().flat_map(trust_parameters));
-        self.0
-            .serve(&request, parameters, |call| async move {
-                let trust = match (&r.trust, r.wide) {
-                    (Some(trust), false) => Some(parse_link_trust(&trust.accounts, &trust.keys)?),
-                    (None, true) => None,
-                    _ => return Err(KmsError::validation("set either Trust or Wide")),
-                };
-                let exposed = self.0.kms.links.trust_region(call, &r.region, trust).await?;
-                let access_keys_to_replace = Some(exposed_message(&exposed));
-                Ok(v1::TrustRegionResponse { access_keys_to_replace })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::TrustRegionRequest,
+    ) -> Handled<v1::TrustRegionResponse> {
+        let trust = match (&r.trust, r.wide) {
+            (Some(trust), false) => Some(parse_link_trust(&trust.accounts, &trust.keys)?),
+            (None, true) => None,
+            _ => return Err(KmsError::validation("set either Trust or Wide")),
+        };
+        let exposed = self.kms.links.trust_region(call, &r.region, trust).await?;
+        let access_keys_to_replace = Some(exposed_message(&exposed));
+        Ok(v1::TrustRegionResponse { access_keys_to_replace })
     }
 
-    async fn forget_region(
-        &self,
-        request: Request<v1::ForgetRegionRequest>,
-    ) -> RpcResult<v1::ForgetRegionResponse> {
-        let r = request.get_ref();
-        let region = r.region.clone();
-        let parameters = vec![("region", region.clone())];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                self.0
-                    .kms
-                    .links
-                    .forget_region(call, &region)
-                    .await
-                    .map(|()| v1::ForgetRegionResponse {})
-            })
-            .await
+    pub async fn forget_region(&self, call: OperatorCall, r: &v1::ForgetRegionRequest) -> Handled {
+        self.kms.links.forget_region(call, &r.region).await
     }
 
-    async fn describe_regions(
+    pub async fn describe_regions(
         &self,
-        request: Request<v1::DescribeRegionsRequest>,
-    ) -> RpcResult<v1::DescribeRegionsResponse> {
-        let r = request.get_ref();
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                let change = r.change.clone();
-                self.0.kms.links.regions_status(call, change.as_deref()).await.map(regions_message)
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::DescribeRegionsRequest,
+    ) -> Handled<v1::DescribeRegionsResponse> {
+        self.kms.links.regions_status(call, r.change.as_deref()).await.map(regions_message)
     }
 
-    async fn promote_region(
+    pub async fn promote_region(
         &self,
-        request: Request<v1::PromoteRegionRequest>,
-    ) -> RpcResult<v1::PromoteRegionResponse> {
-        let r = request.get_ref();
-
-        let parameters = vec![("lost", r.lost.clone()), ("force", r.force.to_string())];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                self.0
-                    .kms
-                    .links
-                    .promote_region(call, &r.lost, r.force)
-                    .await
-                    .map(|keys| v1::PromoteRegionResponse { keys })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::PromoteRegionRequest,
+    ) -> Handled<v1::PromoteRegionResponse> {
+        Ok(v1::PromoteRegionResponse {
+            keys: self.kms.links.promote_region(call, &r.lost, r.force).await?,
+        })
     }
 
-    async fn fail_over_region(
+    pub async fn fail_over_region(
         &self,
-        request: Request<v1::FailOverRegionRequest>,
-    ) -> RpcResult<v1::FailOverRegionResponse> {
-        let r = request.get_ref();
-        let to = r.to.clone();
-        let parameters = vec![("to", to.clone())];
-        self.0
-            .serve(&request, parameters, |call| async move {
-                self.0
-                    .kms
-                    .links
-                    .fail_over(call, &to)
-                    .await
-                    .map(|keys| v1::FailOverRegionResponse { keys })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::FailOverRegionRequest,
+    ) -> Handled<v1::FailOverRegionResponse> {
+        Ok(v1::FailOverRegionResponse { keys: self.kms.links.fail_over(call, &r.to).await? })
     }
 
-    async fn admit_region(
-        &self,
-        request: Request<v1::AdmitRegionRequest>,
-    ) -> RpcResult<v1::AdmitRegionResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.links.admit_region(call).await.map(|()| v1::AdmitRegionResponse {})
-            })
-            .await
+    pub async fn admit_region(&self, call: OperatorCall) -> Handled {
+        self.kms.links.admit_region(call).await
     }
 
-    async fn describe_history(
+    pub async fn describe_history(
         &self,
-        request: Request<v1::DescribeHistoryRequest>,
-    ) -> RpcResult<v1::DescribeHistoryResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.describe_history(call).await.map(history_message)
-            })
-            .await
+        call: OperatorCall,
+    ) -> Handled<v1::DescribeHistoryResponse> {
+        self.kms.describe_history(call).await.map(history_message)
     }
 
-    async fn confirm_deletions(
+    pub async fn confirm_deletions(
         &self,
-        request: Request<v1::ConfirmDeletionsRequest>,
-    ) -> RpcResult<v1::ConfirmDeletionsResponse> {
-        let keys = &request.get_ref().key_ids;
-        self.0
-            .serve(&request, vec![("keyIds", keys.join(","))], |call| async move {
-                let deleted = self.0.kms.confirm_destructions(call, keys).await?;
-                Ok(v1::ConfirmDeletionsResponse { deleted })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::ConfirmDeletionsRequest,
+    ) -> Handled<v1::ConfirmDeletionsResponse> {
+        Ok(v1::ConfirmDeletionsResponse {
+            deleted: self.kms.confirm_destructions(call, &r.key_ids).await?,
+        })
     }
 
-    async fn dismiss_conflicts(
+    pub async fn dismiss_conflicts(
         &self,
-        request: Request<v1::DismissConflictsRequest>,
-    ) -> RpcResult<v1::DismissConflictsResponse> {
-        let last = request.get_ref().last_conflict;
-        self.0
-            .serve(&request, vec![("lastConflict", last.to_string())], |call| async move {
-                self.0.kms.dismiss_conflicts(call, last).await?;
-                Ok(v1::DismissConflictsResponse {})
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::DismissConflictsRequest,
+    ) -> Handled {
+        self.kms.dismiss_conflicts(call, r.last_conflict).await
     }
 
-    async fn list_reconciliations(
+    pub async fn list_reconciliations(
         &self,
-        request: Request<v1::ListReconciliationsRequest>,
-    ) -> RpcResult<v1::ListReconciliationsResponse> {
-        self.0
-            .serve(&request, Vec::new(), |call| async move {
-                self.0.kms.links.reconciliations(call).await.map(|entries| {
-                    v1::ListReconciliationsResponse {
-                        reconciliations: entries
-                            .iter()
-                            .map(|entry| reconciliation_message(entry))
-                            .collect(),
-                    }
-                })
-            })
-            .await
+        call: OperatorCall,
+    ) -> Handled<v1::ListReconciliationsResponse> {
+        let all = self.kms.links.reconciliations(call).await?;
+        let reconciliations = all.iter().map(|entry| reconciliation_message(entry)).collect();
+        Ok(v1::ListReconciliationsResponse { reconciliations })
     }
 
-    async fn reconcile(
+    pub async fn reconcile(
         &self,
-        request: Request<v1::ReconcileRequest>,
-    ) -> RpcResult<v1::ReconcileResponse> {
-        let r = request.get_ref();
-
-        let mut parameters = vec![("keyId", r.key_id.clone()), ("decision", r.decision.clone())];
-        parameters.extend(r.epoch.map(|epoch| ("epoch", epoch.to_string())));
-        self.0
-            .serve(&request, parameters, |call| async move {
-                let decision = match r.decision.as_str() {
-                    "discard" => Ok(Decision::Discard),
-                    "apply" => Ok(Decision::Apply),
-                    "separate" => Ok(Decision::Separate),
-                    other => Err(KmsError::constraint_on(
-                        "decision",
-                        other,
-                        "Member must satisfy enum value set: [discard, apply, separate]",
-                    )),
-                };
-                let reconciled = match decision {
-                    Ok(decision) => {
-                        let kms = &self.0.kms;
-                        kms.links.reconcile(call, &r.key_id, r.epoch, decision).await
-                    }
-                    Err(error) => Err(error),
-                };
-                reconciled.map(|separate| v1::ReconcileResponse {
-                    separate_key_id: separate.map(|key| key.to_string()),
-                })
-            })
-            .await
+        call: OperatorCall,
+        r: &v1::ReconcileRequest,
+    ) -> Handled<v1::ReconcileResponse> {
+        let decision = match r.decision.as_str() {
+            "discard" => Decision::Discard,
+            "apply" => Decision::Apply,
+            "separate" => Decision::Separate,
+            other => {
+                let constraint = "Member must satisfy enum value set: [discard, apply, separate]";
+                return Err(KmsError::constraint_on("decision", other, constraint));
+            }
+        };
+        let separate = self.kms.links.reconcile(call, &r.key_id, r.epoch, decision).await?;
+        Ok(v1::ReconcileResponse { separate_key_id: separate.map(|key| key.to_string()) })
     }
 }

@@ -14,9 +14,6 @@ use prost::encoding::{WireType, decode_key, decode_varint};
 use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FileDescriptorSet};
 
-/// Texts that approvers see only as a hash, like all bytes.
-const SECRET_TEXTS: [&str; 1] = ["Share"];
-
 static DESCRIPTORS: LazyLock<FileDescriptorSet> =
     LazyLock::new(|| FileDescriptorSet::decode(DESCRIPTOR_SET).unwrap_or_default());
 
@@ -64,7 +61,7 @@ fn add_fields(
             (Type::Int32 | Type::Int64 | Type::Enum, WireType::Varint) => {
                 number.cast_signed().to_string()
             }
-            (Type::String, _) if !SECRET_TEXTS.contains(&field.name()) => {
+            (Type::String, _) if !crate::adapters::SECRET_FIELDS.contains(&field.name()) => {
                 str::from_utf8(bytes).ok()?.to_owned()
             }
             // Its signature differs in each attempt.

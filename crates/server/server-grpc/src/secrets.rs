@@ -1,20 +1,16 @@
-//! `keyward.v1.SecretsService`: translates between gRPC and the service.
+//! `keyward.v1.SecretsService`: translates between its messages and the service.
 
-use std::pin::Pin;
 use std::sync::Arc;
 
-use futures_util::{Stream, StreamExt, stream};
+use futures_util::{StreamExt, stream};
 use keyward_api::date;
 use keyward_env::RealEnv;
 use keyward_proto::v1;
-use keyward_proto::v1::secrets_service_server::SecretsService;
-use keyward_service::{AwaitedSnapshot, ExposedSecret, Kms, OpenStep, ReplacementStatus};
-use tonic::{Request, Status};
+use keyward_service::{
+    AwaitedSnapshot, ExposedSecret, Kms, OpenStep, OperatorCall, ReplacementStatus,
+};
 
-use crate::common::RpcResult;
-use crate::operator::OperatorServiceHandler;
-
-pub(crate) struct SecretsServiceHandler(pub(crate) Arc<OperatorServiceHandler>);
+use crate::adapters::{Handled, Handlers, Pieces};
 
 fn replacement(status: ReplacementStatus) -> v1::SecretReplacement {
     let step = |step: OpenStep| v1::ReplacementStep {
@@ -32,52 +28,40 @@ fn replacement(status: ReplacementStatus) -> v1::SecretReplacement {
     }
 }
 
-#[tonic::async_trait]
-impl SecretsService for SecretsServiceHandler {
-    async fn replace_secrets(
+impl Handlers {
+    pub async fn replace_secrets(
         &self,
-        request: Request<v1::ReplaceSecretsRequest>,
-    ) -> RpcResult<v1::ReplaceSecretsResponse> {
-        let number = request.get_ref().number;
-        let replace = |call| async move {
-            self.0.kms.secrets.replace(call, number).await?;
-            Ok(v1::ReplaceSecretsResponse {})
-        };
-        self.0.serve(&request, vec![("number", number.to_string())], replace).await
+        call: OperatorCall,
+        r: &v1::ReplaceSecretsRequest,
+    ) -> Handled {
+        self.kms.secrets.replace(call, r.number).await
     }
 
-    async fn get_secret_replacement(
+    pub async fn get_secret_replacement(
         &self,
-        request: Request<v1::GetSecretReplacementRequest>,
-    ) -> RpcResult<v1::GetSecretReplacementResponse> {
-        let get = |call| async move {
-            let last = self.0.kms.secrets.status(&call).map(replacement);
-            Ok(v1::GetSecretReplacementResponse { last })
-        };
-        self.0.serve(&request, Vec::new(), get).await
+        call: OperatorCall,
+    ) -> Handled<v1::GetSecretReplacementResponse> {
+        Ok(v1::GetSecretReplacementResponse {
+            last: self.kms.secrets.status(&call).map(replacement),
+        })
     }
 
-    async fn list_exposed_secrets(
+    pub async fn list_exposed_secrets(
         &self,
-        request: Request<v1::ListExposedSecretsRequest>,
-    ) -> RpcResult<v1::ListExposedSecretsResponse> {
-        let marker = &request.get_ref().marker;
-        let list = |call| async move {
-            let (page, has_more) = self.0.kms.secrets.list_exposed(call, marker.clone()).await?;
-            let next_marker = page.last().filter(|_| has_more).map(ExposedSecret::marker);
-            let secrets = page.into_iter().map(|one| v1::ExposedSecret {
-                kind: one.kind.to_owned(),
-                id: one.id,
-                owner: one.owner,
-                action: one.action,
-            });
-            Ok(v1::ListExposedSecretsResponse { secrets: secrets.collect(), next_marker })
-        };
-        self.0.serve(&request, Vec::new(), list).await
+        call: OperatorCall,
+        r: &v1::ListExposedSecretsRequest,
+    ) -> Handled<v1::ListExposedSecretsResponse> {
+        let (page, has_more) = self.kms.secrets.list_exposed(call, r.marker.clone()).await?;
+        let next_marker = page.last().filter(|_| has_more).map(ExposedSecret::marker);
+        let secrets = page.into_iter().map(|one| v1::ExposedSecret {
+            kind: one.kind.to_owned(),
+            id: one.id,
+            owner: one.owner,
+            action: one.action,
+        });
+        Ok(v1::ListExposedSecretsResponse { secrets: secrets.collect(), next_marker })
     }
 }
-
-type Pieces<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
 /// Tells an open replacement that a snapshot was sent. Create it before the snapshot begins.
 pub(crate) struct SnapshotWitness(Option<(Arc<Kms<RealEnv>>, AwaitedSnapshot)>);

@@ -5,23 +5,16 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_connection::{Terminator, TlsFiles, TlsMode, TrustedAuthorities};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_listener::{BindError, Listener};
 use keyward_model::Region;
 use keyward_model::limits::REQUEST_BYTES_MAX;
 use keyward_proto::DESCRIPTOR_SET;
 use keyward_proto::v1::access_service_server::AccessServiceServer;
-use keyward_proto::v1::audit_service_server::AuditServiceServer;
 use keyward_proto::v1::data_plane_server::DataPlaneServer;
-use keyward_proto::v1::hsm_service_server::HsmServiceServer;
-use keyward_proto::v1::join_service_server::JoinServiceServer;
 use keyward_proto::v1::link_service_server::LinkServiceServer;
-use keyward_proto::v1::operator_service_server::OperatorServiceServer;
 use keyward_proto::v1::peer_service_server::PeerServiceServer;
-use keyward_proto::v1::quota_service_server::QuotaServiceServer;
-use keyward_proto::v1::region_service_server::RegionServiceServer;
-use keyward_proto::v1::secrets_service_server::SecretsServiceServer;
-use keyward_proto::v1::snapshot_service_server::SnapshotServiceServer;
 use keyward_service::{Kms, Pipeline};
 use keyward_state::Timers;
 use tokio::sync::watch;
@@ -29,21 +22,13 @@ use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;
 
 use crate::access::AccessServiceHandler;
-use crate::audit::AuditServiceHandler;
+use crate::adapters::Handlers;
 use crate::connection::{self, Services};
 use crate::data_plane::DataPlaneHandler;
 use crate::health::HealthHandler;
-use crate::hsm::HsmServiceHandler;
-use crate::join::JoinServiceHandler;
 use crate::key_service::KeyService;
 use crate::link::{LINK_REQUEST_BYTES_MAX, LinkServiceHandler};
-use crate::operator::OperatorServiceHandler;
 use crate::peer::{PEER_BYTES_MAX, PeerServiceHandler};
-use crate::quota::QuotaServiceHandler;
-use crate::region::RegionServiceHandler;
-use crate::secrets::SecretsServiceHandler;
-use crate::snapshot::SnapshotServiceHandler;
-use keyward_connection::{Terminator, TlsFiles, TlsMode, TrustedAuthorities};
 
 /// The most bytes of a request to gRPC's own services, which every connection may call.
 const PUBLIC_REQUEST_BYTES_MAX: usize = 4 * 1024;
@@ -131,35 +116,15 @@ impl GrpcServer {
         })
         .max_decoding_message_size(REQUEST_BYTES_MAX);
         let key_service = Arc::new(KeyService { pipeline, kms: Arc::clone(&kms) });
-        let operator_service = Arc::new(OperatorServiceHandler {
+        let handlers = Arc::new(Handlers {
             kms: Arc::clone(&kms),
             region: self.config.region,
             timers: self.config.timers,
             terminator: self.terminator,
+            spools: crate::snapshot::Spools::new(self.config.spool),
         });
-        let quota = QuotaServiceServer::new(QuotaServiceHandler(Arc::clone(&operator_service)))
-            .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let operator = OperatorServiceServer::from_arc(Arc::clone(&operator_service))
-            .max_decoding_message_size(REQUEST_BYTES_MAX);
         let access = AccessServiceServer::new(AccessServiceHandler(Arc::clone(&kms)))
             .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let join = JoinServiceServer::new(JoinServiceHandler { kms: Arc::clone(&kms) })
-            .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let region = RegionServiceServer::new(RegionServiceHandler(Arc::clone(&operator_service)))
-            .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let audit = AuditServiceServer::new(AuditServiceHandler(Arc::clone(&operator_service)))
-            .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let hsm = HsmServiceServer::new(HsmServiceHandler(Arc::clone(&operator_service)))
-            .max_decoding_message_size(REQUEST_BYTES_MAX);
-        let secrets = SecretsServiceHandler(Arc::clone(&operator_service));
-        let secrets =
-            SecretsServiceServer::new(secrets).max_decoding_message_size(REQUEST_BYTES_MAX);
-        let snapshot = SnapshotServiceHandler {
-            operator: Arc::clone(&operator_service),
-            spools: crate::snapshot::Spools::new(self.config.spool),
-        };
-        let snapshot =
-            SnapshotServiceServer::new(snapshot).max_decoding_message_size(REQUEST_BYTES_MAX);
         // Requests of other Regions are small, responses to them are not.
         let link = LinkServiceServer::new(LinkServiceHandler { kms: Arc::clone(&kms) })
             .max_decoding_message_size(LINK_REQUEST_BYTES_MAX)
@@ -180,19 +145,11 @@ impl GrpcServer {
 
         let routes = Routes::new(health.max_decoding_message_size(PUBLIC_REQUEST_BYTES_MAX))
             .add_service(reflection)
-            .add_service(operator)
             .add_service(access)
-            .add_service(quota)
-            .add_service(region)
-            .add_service(snapshot)
-            .add_service(audit)
-            .add_service(hsm)
-            .add_service(secrets)
             .add_service(link)
-            .add_service(join)
             .add_service(peer)
-            .add_service(data_plane)
-            .prepare();
+            .add_service(data_plane);
+        let routes = crate::adapters::add_services(routes, &handlers).prepare();
         let services = Arc::new(Services { key_service, routes, small_message_routes });
         let serve = move |opened, stop| connection::serve(opened, Arc::clone(&services), stop);
         terminator.serve(self.listener, TlsMode::Mutual, stop, serve).await;
