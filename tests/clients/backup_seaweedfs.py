@@ -4,14 +4,14 @@ import contextlib
 import json
 import os
 import pathlib
-import subprocess
 from collections.abc import Iterator
 
 import boto3
 import botocore.config
 import botocore.exceptions
+from processes import Process
 from programs import program
-from support import accepts_connections, reserve_ports, wait_until
+from support import accepts_connections, reserve_ports
 
 NAME, ACCESS_KEY, SECRET = "bucket", "test", "a-secret-that-no-message-shows"
 
@@ -59,19 +59,15 @@ def seaweedfs(directory: pathlib.Path) -> Iterator[Bucket]:
     (directory / "data").mkdir(parents=True)
     user = {"name": "test", "credentials": [{"accessKey": ACCESS_KEY, "secretKey": SECRET}], "actions": ["Admin"]}
     (directory / "s3.json").write_text(json.dumps({"identities": [user]}))
-    with reserve_ports() as reserved, (directory / "weed.log").open("w") as log:
+    with reserve_ports() as reserved:
         port = reserved.getsockname()[1] + 1
         listeners = [f"{part}.port{kind}" for part in ["s3", "master", "volume", "filer"] for kind in ["", ".grpc"]]
         command = [program("weed"), "server", "-dir=data", "-ip=127.0.0.1", "-ip.bind=127.0.0.1", "-s3"]
         command += ["-s3.config=s3.json", "-master.telemetry=false", "-master.volumeSizeLimitMB=8"]
         command += ["-s3.port.iceberg=0", *(f"-{name}={port + number}" for number, name in enumerate(listeners))]
         env = os.environ | {"HOME": str(directory)}
-        weed = subprocess.Popen(command, cwd=directory, env=env, stdout=log, stderr=log)
-        try:
-            wait_until(lambda: accepts_connections(port))
+        with Process(command, directory / "weed.log", cwd=directory, env=env) as weed:
+            weed.wait_until(lambda: accepts_connections(port))
             bucket = Bucket(f"http://127.0.0.1:{port}", directory / "credentials")
-            wait_until(bucket.can_store)
+            weed.wait_until(bucket.can_store)
             yield bucket
-        finally:
-            weed.kill()
-            weed.wait()

@@ -13,7 +13,8 @@ from collections.abc import Iterator
 from typing import Any
 
 from environment import without_settings
-from support import ACCOUNT, REGION, TIMEOUT_SECONDS, Regions, run, wait_until
+from processes import Process
+from support import ACCOUNT, REGION, TIMEOUT_SECONDS, Regions, run
 
 SHIFTED_CLOCK = """
 #include <sys/syscall.h>
@@ -75,19 +76,13 @@ class Job:
         )
 
     @contextlib.contextmanager
-    def following(self, *options: str) -> Iterator[subprocess.Popen[bytes]]:
+    def following(self, *options: str) -> Iterator[Process]:
         """Runs `keyward backup run --follow` from the end of its first run, and then kills it."""
         self.log = log = self.directory / f"follow-{uuid.uuid4().hex[:8]}.log"
         command = [self.binary, "backup", "run", "--follow", *options]
-        with log.open("w") as output:
-            process = subprocess.Popen(command, env=self.variables(), cwd=self.directory, stdout=output, stderr=output)
-        try:
-            wait_until(lambda: '"Problems"' in log.read_text() or process.poll() is not None)
-            assert process.poll() is None, log.read_text()
+        with Process(command, log, env=self.variables(), cwd=self.directory) as process:
+            process.wait_until(lambda: '"Problems"' in process.output())
             yield process
-        finally:
-            process.kill()
-            process.wait()
 
     def manifest(self, store: pathlib.Path | None = None) -> pathlib.Path:
         return max((store or self.store).glob("manifests/*.json"))

@@ -9,12 +9,12 @@ import json
 import pathlib
 import re
 import shutil
-import subprocess
 import tempfile
 import time
 import urllib.parse
 
 from playwright.sync_api import sync_playwright
+from processes import Process
 from support import TIMEOUT_SECONDS, wait_until
 
 FORM = "application/x-www-form-urlencoded"
@@ -265,10 +265,9 @@ class Console:
     def __enter__(self):
         self._directory = tempfile.TemporaryDirectory()
         self._output, self._errors = (pathlib.Path(self._directory.name) / name for name in ["output", "errors"])
-        with self._output.open("w") as output, self._errors.open("w") as errors:
-            self.process = subprocess.Popen(self._command, env=self._env, cwd=self._cwd, stdout=output, stderr=errors)
-        wait_until(lambda: self.addresses() or self.process.poll() is not None)
-        assert self.process.poll() is None, self._errors.read_text()
+        with self._output.open("w") as output:
+            self.process = Process(self._command, self._errors, env=self._env, cwd=self._cwd, stdout=output)
+        self.process.wait_until(self.addresses)
         self.host = urllib.parse.urlsplit(self.addresses()[0]).netloc
         self.origin = f"http://{self.host}"
         return self

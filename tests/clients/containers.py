@@ -10,6 +10,7 @@ import subprocess
 import uuid
 
 from hsm_support import PIN, SOFTHSM, Token
+from processes import Process
 from programs import program
 from root_support import write_secret
 from support import ROOT, TIMEOUT_SECONDS, run, wait_until
@@ -89,9 +90,7 @@ class Container:
         (self.directory / "config.json").write_text(json.dumps(config))
 
     def __enter__(self):
-        with self.log.open("w") as log:
-            command = [*self.runc, "run", "--bundle", self.directory, self.name]
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = Process([*self.runc, "run", "--bundle", self.directory, self.name], self.log)
         return self
 
     def __exit__(self, *_):
@@ -102,8 +101,7 @@ class Container:
         return subprocess.run([*self.runc, "exec", self.name, *command], check=False, capture_output=True, text=True)
 
     def wait_healthy(self, check):
-        wait_until(lambda: self.process.poll() is not None or self.execute(*check).returncode == 0)
-        assert self.process.poll() is None, self.log.read_text()
+        self.process.wait_until(lambda: self.execute(*check).returncode == 0)
 
     def stop(self):
         """Sends SIGTERM to process 1, and returns its exit status."""
@@ -138,8 +136,7 @@ class Machine:
         command = [program("systemd-nspawn"), "--directory", self.root, f"--bind-ro={self.shared}:/mnt"]
         command += ["--register=no", "--keep-unit", "--private-network", "--capability=CAP_IPC_LOCK"]
         command += ["--link-journal=no", "--resolv-conf=off", "--console=pipe", "--boot"]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        self.process = Process(command, self.log)
         try:
             self.init = wait_until(self._find_init)
             wait_until(lambda: self.shell("systemctl is-active multi-user.target").returncode == 0)

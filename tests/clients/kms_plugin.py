@@ -4,13 +4,13 @@ import contextlib
 import pathlib
 import select
 import socket
-import subprocess
 import sys
 import threading
 from collections.abc import Iterable, Mapping
 from typing import Any
 
 import grpc
+from processes import Process
 from support import ROOT, TIMEOUT_SECONDS, run, wait_until
 
 sys.path.append(str(ROOT / "proto/kubernetes"))
@@ -46,16 +46,13 @@ class Plugin:
         self.env = env
 
     def start(self) -> None:
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(self.command, env=self.env, stdout=log, stderr=log, umask=0)
-        wait_until(lambda: "listening" in self.log.read_text() or self.process.poll() is not None)
-        assert self.process.poll() is None, self.log.read_text()
+        self.process = Process(self.command, self.log, env=self.env, umask=0)
+        self.process.wait_until(lambda: "listening" in self.process.output())
         self.channel = grpc.insecure_channel(f"unix://{self.socket}", CHANNEL)
         self.stub = services.KeyManagementServiceStub(self.channel)
 
     def kill(self) -> None:
         self.process.kill()
-        self.process.wait()
         self.channel.close()
 
     def attempt(self, method: str, timeout: float = TIMEOUT_SECONDS, **request: object) -> Any:

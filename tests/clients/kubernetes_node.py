@@ -14,7 +14,8 @@ import threading
 import time
 
 from containers import debian_root, unique_name
-from kubernetes_support import ControlPlane, inside, server
+from kubernetes_support import ControlPlane, inside
+from processes import Process
 from programs import program
 from support import ROOT, run, wait_until
 
@@ -147,7 +148,7 @@ class Cluster:
         command = ["env", "-i", "PATH=/usr/sbin:/usr/bin:/sbin:/bin", "sh", "-ec", enter + 'exec "$@"', "sh"]
         command += ["unshare", "--kill-child", "--pid", "--mount", "--uts", "--ipc", "--cgroup"]
         command += [pathlib.Path(__file__).with_suffix(".sh"), self.root, pathlib.Path(program("kubelet")).parents[1]]
-        node = stack.enter_context(server(log, *command))
+        node = stack.enter_context(Process(command, log))
         wait_until(lambda: node.poll() is not None or b"KubeletReady" in self.plane.get("api/v1/nodes"))
         assert node.poll() is None, log.read_text() + run("tail", "-n5", log, *self.root.glob("*.log"))
 

@@ -10,25 +10,16 @@ import re
 import secrets
 import shutil
 import ssl
-import subprocess
 import urllib.error
 import urllib.request
 
 from containers import Container, unique_name
+from processes import Process
 from programs import program
 from support import TIMEOUT_SECONDS, reserve_ports, run, wait_until
 
 CONTROLLERS = "statefulset,deployment,replicaset,job,cronjob,disruption,serviceaccount,garbagecollector,pvc-protection"
 GROUPS = {"statefulsets": "apis/apps/v1", "jobs": "apis/batch/v1", "poddisruptionbudgets": "apis/policy/v1"}
-
-
-@contextlib.contextmanager
-def server(log, *command):
-    with log.open("w") as output, subprocess.Popen(command, stdout=output, stderr=output) as process:
-        try:
-            yield process
-        finally:
-            process.kill()
 
 
 class ControlPlane:
@@ -88,7 +79,7 @@ class ControlPlane:
 
     def start(self, name, **flags):
         flags = [f"--{flag.replace('_', '-')}={value}" for flag, value in flags.items()]
-        return self._stack.enter_context(server(self.directory / f"{name}.log", program(name), *flags))
+        return self._stack.enter_context(Process([program(name), *flags], self.directory / f"{name}.log"))
 
     def _start_api(self, check):
         self._api = self.start("kube-apiserver", **self._api_flags)

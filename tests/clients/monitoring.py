@@ -10,8 +10,9 @@ import urllib.parse
 import urllib.request
 
 import yaml
+from processes import Process
 from programs import program
-from support import ACCOUNT, ROOT, TIMEOUT_SECONDS, reserve_ports, run, wait_until
+from support import ACCOUNT, ROOT, TIMEOUT_SECONDS, reserve_ports, run
 
 PROMETHEUS = ROOT / "deploy/prometheus"
 
@@ -66,17 +67,10 @@ class LoneNode(Node):
 
     @contextlib.contextmanager
     def running(self, *wrapper, **variables):
-        with self._reserved, (self.directory / "node.log").open("w") as log:
-            process = subprocess.Popen([*wrapper, *self._server], stderr=log, env=os.environ | variables)
-            try:
-                wait_until(
-                    lambda: process.poll() is not None or not self.call("cluster", "status", "--check").returncode
-                )
-                assert process.poll() is None, self.lines("")
-                yield process
-            finally:
-                process.kill()
-                process.wait()
+        log = self.directory / "node.log"
+        with self._reserved, Process([*wrapper, *self._server], log, env=os.environ | variables) as process:
+            process.wait_until(lambda: not self.call("cluster", "status", "--check").returncode)
+            yield process
 
     def call(self, *arguments, caller="operator"):
         files = ["--cert", self.directory / f"{caller}.pem", "--key", self.directory / f"{caller}.key"]
@@ -118,12 +112,10 @@ class Prometheus:
         self._reserved = reserve_ports()
         self._address = f"127.0.0.1:{self._reserved.getsockname()[1] + 1}"
         command = [program("prometheus"), "--config.file=prometheus.yml", "--storage.tsdb.path=data"]
-        with (self._directory / "log").open("w") as log:
-            self._process = subprocess.Popen(
-                [*command, f"--web.listen-address={self._address}"], cwd=self._directory, stderr=log
-            )
+        command.append(f"--web.listen-address={self._address}")
+        self._process = Process(command, self._directory / "log", cwd=self._directory)
         try:
-            wait_until(self._has_scraped)
+            self._process.wait_until(self._has_scraped)
         except BaseException:
             self.__exit__()
             raise
@@ -131,11 +123,9 @@ class Prometheus:
 
     def __exit__(self, *_):
         self._process.kill()
-        self._process.wait()
         self._reserved.close()
 
     def _has_scraped(self):
-        assert self._process.poll() is None, (self._directory / "log").read_text()
         with contextlib.suppress(OSError):
             return len(self.query("keyward_serving == 1")) == self._targets
 

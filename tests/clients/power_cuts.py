@@ -7,6 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 
 from environment import without_settings
+from processes import Process
 
 SHIM = Path(__file__).resolve().parents[1] / "region/shims/recorded_syncs.c"
 SECTOR = 512
@@ -53,20 +54,12 @@ class Machine:
         self.disk, self.log = self.directory / "disk", self.directory / "log"
         self.env = without_settings()
         self.env.update(LD_PRELOAD=str(shim), KEYWARD_TEST_MACHINE=str(self.directory))
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.disk.mkdir(parents=True)
         self.sync()
 
     def start(self, *command: str | Path) -> None:
-        # With a session of its own, a node keeps its lease on a busy machine. `setpriv` ends it with the test.
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(
-                ["setpriv", "--pdeathsig", "KILL", *command],
-                env=self.env,
-                stdout=log,
-                stderr=log,
-                start_new_session=True,
-            )
+        self.process = Process(command, self.log, env=self.env, start_new_session=True)
 
     def is_running(self) -> bool:
         return self.process is not None and self.process.poll() is None
@@ -74,7 +67,6 @@ class Machine:
     def kill(self) -> None:
         if self.process:
             self.process.kill()
-            self.process.wait()
 
     def die_in_sync(self, pattern: str, number: int = 1) -> None:
         """Lets the process die in a later sync of a path that matches, before the sync has any effect."""

@@ -6,10 +6,10 @@ import json
 import os
 import re
 import ssl
-import subprocess
 
 import boto3
 import botocore.config
+from processes import Process, probe
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, reserve_ports, run, wait_until
 
 USER = f"arn:aws:iam::{ACCOUNT}:user/app"
@@ -34,15 +34,13 @@ class Node:
 
     def start(self, **variables):
         command = [self.region.binary, "server", "--config", self.config]
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(command, stderr=log, env=os.environ | self.region.variables | variables)
+        self.process = Process(command, self.log, env=os.environ | self.region.variables | variables)
 
     def wait_ready(self):
-        wait_until(lambda: self.process.poll() is not None or self.is_ready())
-        assert self.process.poll() is None, self.log.read_text()
+        self.process.wait_until(self.is_ready)
 
     def wait_stopped(self):
-        assert self.process.wait(TIMEOUT_SECONDS) == 0, self.log.read_text()
+        self.process.wait_exit()
 
     def stop(self):
         """Stops the node without a drain."""
@@ -70,10 +68,7 @@ class Node:
             connection.close()
 
     def is_ready(self):
-        try:
-            return self.ask("/readyz?once")[0] == 200
-        except ConnectionError:
-            return False
+        return probe(f"127.0.0.1:{self.observe_port}", "/readyz?once")[0] == 200
 
     def alarm_counters(self):
         """Returns the counters of rejected connections, and of calls that have failed."""

@@ -15,6 +15,7 @@ from typing import Any, Self
 import boto3
 import botocore.config
 from environment import without_settings
+from processes import Process
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, reserve_ports, wait_until
 
 USER = f"arn:aws:iam::{ACCOUNT}:user/app"
@@ -30,7 +31,7 @@ class Machine:
         self.address, self.aws = (f"127.0.0.1:{next(site.ports)}" for _ in range(2))
         self.url, self.ca, self.log = f"https://{self.aws}", self.directory / "ca.pem", self.directory / "log"
         self.operator = self.directory
-        self.process: subprocess.Popen[bytes] | None = None
+        self.process: Process | None = None
         self.variables: dict[str, str] = {}
         sections |= {
             "node": {"region": region, "listen": self.address, "data": "data", "drain_seconds": 0},
@@ -79,20 +80,16 @@ class Machine:
         assert result.returncode != 0, result.stdout
         return result.stderr
 
-    def launch(self) -> subprocess.Popen[bytes]:
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen([self.binary, "server"], env=self.environment(), stdout=log, stderr=log)
+    def launch(self) -> Process:
+        self.process = Process([self.binary, "server"], self.log, env=self.environment())
         return self.process
 
     def start(self) -> None:
-        process = self.launch()
-        wait_until(lambda: process.poll() is not None or self.run("principal list --timeout 1").returncode == 0)
-        assert process.poll() is None, self.log.read_text()
+        self.launch().wait_until(lambda: self.run("principal list --timeout 1").returncode == 0)
 
     def kill(self) -> None:
         if self.process:
             self.process.kill()
-            self.process.wait()
 
     def restart(self) -> None:
         self.kill()
@@ -100,7 +97,7 @@ class Machine:
 
     def fails_to_start(self) -> str:
         self.kill()
-        assert self.launch().wait(TIMEOUT_SECONDS) == 1
+        self.launch().wait_exit(1)
         return self.log.read_text()
 
     def initialize(self) -> "Machine":
@@ -191,20 +188,18 @@ class Swtpm:
         directory.mkdir(exist_ok=True)
         server = f"type=tcp,bindaddr=127.0.0.1,port={self.port}" if self.port else f"type=unixio,path={self.socket}"
         options = ["--tpmstate", f"dir={directory}", "--server", server, "--flags", "not-need-init,startup-clear"]
-        self.process = subprocess.Popen(["swtpm", "socket", "--tpm2", *options])
+        self.process = Process(["swtpm", "socket", "--tpm2", *options], self.socket.with_name("log"))
 
         def responds() -> bool:
-            assert self.process.poll() is None
             with contextlib.suppress(OSError):
                 return self.failed_tries() >= 0
             return False
 
-        wait_until(responds)
+        self.process.wait_until(responds)
 
     def kill(self) -> None:
         """Cuts the TPM's power."""
         self.process.kill()
-        self.process.wait()
 
     def connect(self) -> socket.socket:
         connection = socket.socket(socket.AF_INET if self.port else socket.AF_UNIX)

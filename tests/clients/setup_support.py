@@ -6,13 +6,12 @@ import os
 import shlex
 import shutil
 import subprocess
-import urllib.error
-import urllib.request
 from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
 from environment import without_settings
+from processes import Process, probe
 from support import PATIENT, REGION, TIMEOUT_SECONDS, reserve_ports, wait_until
 
 HOSTS = ["127.0.0.11", "127.0.0.12", "127.0.0.13"]
@@ -41,7 +40,7 @@ class Fleet:
         self.binary, self.directory, self.port = binary, directory, port
         self.region, self.store = directory / "region", directory / "store"
         self.env = without_settings() | PATIENT | {"XDG_STATE_HOME": str(directory / "state")}
-        self.processes: dict[str, subprocess.Popen[bytes]] = {}
+        self.processes: dict[str, Process] = {}
         self.region.mkdir()
 
     def describe(self, hosts: list[str], root: str = 'provider = "file"', more: str = "") -> None:
@@ -84,9 +83,8 @@ class Fleet:
         return self.directory / host / "etc/keyward/keyward.toml"
 
     def spawn(self, name: str, *arguments: str | Path, **env: str) -> None:
-        with (self.directory / f"{name}.log").open("a") as log:
-            own = {name: value for name, value in self.env.items() if not name.startswith("KEYWARD_")}
-            self.processes[name] = subprocess.Popen([self.binary, *arguments], env=own | env, stdout=log, stderr=log)
+        own = {name: value for name, value in self.env.items() if not name.startswith("KEYWARD_")}
+        self.processes[name] = Process([self.binary, *arguments], self.directory / f"{name}.log", "a", env=own | env)
 
     def start(self, host: str) -> None:
         self.spawn(host, "server", "--config", self.config(host))
@@ -108,9 +106,7 @@ class Fleet:
 
     def stop(self, *names: str) -> None:
         for name in names:
-            process = self.processes.pop(name)
-            process.kill()
-            process.wait()
+            self.processes.pop(name).kill()
 
     def lose(self, *hosts: str) -> None:
         self.stop(*hosts)
@@ -118,15 +114,8 @@ class Fleet:
             shutil.rmtree(self.directory / host)
 
     def readiness(self, host: str) -> str:
-        assert self.processes[host].poll() is None, (self.directory / f"{host}.log").read_text()
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        try:
-            with opener.open(f"http://{host}:{self.port + 2}/readyz", timeout=TIMEOUT_SECONDS) as response:
-                return str(response.read().decode())
-        except urllib.error.HTTPError as error:
-            return error.read().decode()
-        except OSError:
-            return ""
+        self.processes[host].assert_runs()
+        return probe(f"{host}:{self.port + 2}", "/readyz")[1]
 
     def until_whole(self, voters: int) -> None:
         check = f"cluster status --check --voters {voters}"

@@ -14,6 +14,7 @@ import grpc
 import pytest
 from backup_support import Job, shifted_clock, with_old_records
 from parity import actions
+from processes import Process
 from stubs import access_messages, access_services, channels
 from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Regions, wait_until
 
@@ -315,16 +316,12 @@ def test_the_audit_trail_is_copied_although_no_snapshot_can_be_taken(regions, st
 
 def test_every_repeats_after_a_failure_and_stops_on_a_signal(job):
     volume, log = job.directory / "volume", job.directory / "log"
-    with log.open("w") as output:
-        env = os.environ | job.env | {"KEYWARD_BACKUP_EVERY": "1s", "KEYWARD_BACKUP_STORE": f"{volume}/store"}
-        process = subprocess.Popen([job.binary, "backup", "run"], env=env, stdout=output, stderr=output)
-    try:
-        wait_until(lambda: "volume is mounted" in log.read_text())
+    env = os.environ | job.env | {"KEYWARD_BACKUP_EVERY": "1s", "KEYWARD_BACKUP_STORE": f"{volume}/store"}
+    with Process([job.binary, "backup", "run"], log, env=env) as process:
+        process.wait_until(lambda: "volume is mounted" in process.output())
         volume.mkdir()
-        wait_until(lambda: log.read_text().count('"Problems": []') >= 2)
-    finally:
-        process.terminate()
-        assert process.wait() == 0
+        process.wait_until(lambda: process.output().count('"Problems": []') >= 2)
+        process.stop()
 
 
 def test_a_run_renews_a_certificate_that_is_due_even_if_the_store_fails(job, tmp_path):

@@ -8,14 +8,13 @@ import shlex
 import shutil
 import subprocess
 import threading
-import urllib.error
-import urllib.request
 
 import pytest
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from environment import without_settings
+from processes import Process, probe
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, accepts_connections, reserve_ports, run, wait_until
 
 BACKUP = f"arn:aws:iam::{ACCOUNT}:user/backup"
@@ -57,26 +56,17 @@ class Node:
         return {f"KEYWARD_{name}": str(value) for name, value in settings.items() if value is not None}
 
     def start(self):
-        with self.log.open("w") as log:
-            command = [*self.wrapper, self.site.binary, "server"]
-            self.process = subprocess.Popen(command, env=self.site.clean | self.variables(), stdout=log, stderr=log)
+        command = [*self.wrapper, self.site.binary, "server"]
+        self.process = Process(command, self.log, env=self.site.clean | self.variables())
 
     def kill(self):
         if self.process:
             self.process.kill()
-            self.process.wait()
 
     def get(self, path):
         """Returns the status and the text of a health check."""
-        assert self.process.poll() is None, self.log.read_text()
-        opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
-        try:
-            with opener.open(f"http://127.0.0.1:{self.observe}{path}", timeout=TIMEOUT_SECONDS) as response:
-                return response.status, response.read().decode()
-        except urllib.error.HTTPError as error:
-            return error.code, error.read().decode()
-        except OSError:
-            return None, ""
+        self.process.assert_runs()
+        return probe(f"127.0.0.1:{self.observe}", path)
 
     def waits_for(self, words):
         wait_until(lambda: words in self.get("/readyz")[1])

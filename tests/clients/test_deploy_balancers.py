@@ -8,13 +8,13 @@ import os
 import re
 import socket
 import ssl
-import subprocess
 import threading
 
 import grpc
 import pytest
 import stubs
 from botocore.exceptions import BotoCoreError, ClientError
+from processes import Process
 from production import USER, Region
 from programs import program
 from support import ROOT, TIMEOUT_SECONDS, accepts_connections, run, wait_until
@@ -82,12 +82,10 @@ class Balancer:
         text = with_local_addresses(re.sub(r"/etc/\w+/keyward-ca.pem", str(nodes_ca or region.ca), text))
         assert "10.0.0." not in text
         self.log = self.directory / "log"
-        with self.log.open("w") as log:
-            self.process = subprocess.Popen(self.command(text), stdout=log, stderr=log)
+        self.process = Process(self.command(text), self.log)
 
     def __enter__(self):
-        wait_until(lambda: self.process.poll() is not None or accepts_connections(self.port))
-        assert self.process.poll() is None, self.log.read_text()
+        self.process.wait_until(lambda: accepts_connections(self.port))
         return self
 
     def __exit__(self, *_):

@@ -12,7 +12,8 @@ import tomllib
 import boto3
 import pytest
 import yaml
-from kubernetes_support import ControlPlane, Kubelet, Namespace, inside, server
+from kubernetes_support import ControlPlane, Kubelet, Namespace, inside
+from processes import Process
 from programs import program
 from support import ACCOUNT, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
 
@@ -487,7 +488,7 @@ def test_existing_secrets_a_passphrase_a_company_certificate_and_s3(release, nam
     store += ["--auth-key", ",".join(credentials.values())]
     with contextlib.ExitStack() as stack:
         with inside(kubelet.hub):
-            stack.enter_context(server(tmp_path / "rclone.log", *store))
+            stack.enter_context(Process(store, tmp_path / "rclone.log"))
             wait_until(lambda: "Starting s3 server" in (tmp_path / "rclone.log").read_text())
         release.back_up("scheduled")
     run(release.binary, "backup", "verify", "--from", tmp_path / "s3/bucket/kms")

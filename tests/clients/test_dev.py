@@ -15,6 +15,7 @@ import pytest
 import support
 from botocore.config import Config
 from botocore.exceptions import ClientError
+from processes import Process
 from support import REGION, ROOT, TIMEOUT_SECONDS, accepts_connections, reserve_ports, run, wait_until
 
 
@@ -27,16 +28,14 @@ class Dev:
         self.processes = []
 
     def spawn(self, *arguments, log=None):
-        with (log or self.log).open("w") as output:
-            self.processes.append(subprocess.Popen([self.binary, *arguments], stdout=output, stderr=output))
+        self.processes.append(Process([self.binary, *arguments], log or self.log))
         return self.processes[-1]
 
     def start(self, *options):
         return self.spawn("dev", "up", "--data", self.data, "--port-base", str(self.base), *options)
 
     def wait(self, process):
-        wait_until(lambda: "Ctrl-C stops" in self.log.read_text() or process.poll() is not None)
-        assert process.poll() is None, self.log.read_text()
+        process.wait_until(lambda: "Ctrl-C stops" in self.log.read_text())
         return process
 
     def up(self, *options):

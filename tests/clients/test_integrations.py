@@ -15,6 +15,7 @@ import pytest
 from cryptography.hazmat.primitives import hashes
 from cryptography.hazmat.primitives.asymmetric import ec
 from cryptography.hazmat.primitives.serialization import load_pem_public_key
+from processes import Process
 from programs import INSTALLED, program
 from support import REGION, TIMEOUT_SECONDS, Regions, accepts_connections, reserve_ports, run, wait_until
 
@@ -56,16 +57,9 @@ def port():
 @contextlib.contextmanager
 def server(command, port, directory, env):
     """Runs a server, which is ready once it listens on the port."""
-    log = directory / "server.log"
-    with log.open("w") as output:
-        process = subprocess.Popen(command, stdout=output, stderr=output, env=env, cwd=directory)
-    try:
-        wait_until(lambda: accepts_connections(port) or process.poll() is not None)
-        assert process.poll() is None, log.read_text()
+    with Process(command, directory / "server.log", env=env, cwd=directory) as process:
+        process.wait_until(lambda: accepts_connections(port))
         yield
-    finally:
-        process.kill()
-        process.wait()
 
 
 def test_mongodb_client_side_encryption(boto_kms, key, offline, port, tmp_path):

@@ -13,7 +13,8 @@ import time
 import boto3
 import pytest
 from botocore.exceptions import ClientError
-from kubernetes_support import ControlPlane, Namespace, server
+from kubernetes_support import ControlPlane, Namespace
+from processes import Process
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, Regions, wait_until
 
 pytestmark = pytest.mark.integration
@@ -63,7 +64,7 @@ class Cluster:
 
     def start_plugin(self):
         log = self.directory / "plugin.log"
-        self.plugin = self.stack.enter_context(server(log, *self.command))
+        self.plugin = self.stack.enter_context(Process(self.command, log))
         wait_until(lambda: self.socket.exists() or self.plugin.poll() is not None)
         assert self.plugin.poll() is None, log.read_text()
 

@@ -13,7 +13,8 @@ import types
 
 import pytest
 from environment import without_settings
-from support import REGION, TIMEOUT_SECONDS, reserve_ports, wait_until
+from processes import Process
+from support import REGION, reserve_ports
 from test_access_commands import FAILED, IAM, USAGE, Person, find
 
 PIN_BYTES = 32
@@ -41,17 +42,10 @@ class Site:
         address = find(r'advertise = "(.*?)"', config.read_text())
         connection = {"KEYWARD_ENDPOINTS": address, "KEYWARD_CA": f"{name}/ca.pem"}
         operator = Person(self, {**self.nobody.env, **connection}).person(f"{name}/operator")
-        with (self.data / f"{name}.log").open("a") as log:
-            node = subprocess.Popen(
-                [self.binary, "server", "--config", config], env=self.nobody.env, stderr=log, stdout=log
-            )
-        try:
-            wait_until(lambda: node.poll() is not None or operator.run("principal list", status=None).returncode == 0)
-            assert node.poll() is None, (self.data / f"{name}.log").read_text()
+        command = [self.binary, "server", "--config", config]
+        with Process(command, self.data / f"{name}.log", "a", env=self.nobody.env) as node:
+            node.wait_until(lambda: operator.run("principal list", status=None).returncode == 0)
             yield operator
-        finally:
-            node.kill()
-            node.wait(TIMEOUT_SECONDS)
 
     def edit(self, source, target, change):
         """Copies a file of a recovery key, with a changed value and a valid checksum."""

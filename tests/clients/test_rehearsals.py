@@ -22,6 +22,7 @@ import stubs
 from backup_support import Job
 from issuer import AUDIENCE, Issuer
 from parity.specs import SPECS_AND_USAGES
+from processes import Process
 from support import ACCOUNT, OTHER_REGION, PORTS, REGION, ROOT, TIMEOUT_SECONDS, Regions, reserve_ports, run, wait_until
 from web_identity_support import exchange, web_trust
 from xks_proxy import XksProxy, dev_options
@@ -189,13 +190,9 @@ class Copy:
         env = {"KEYWARD_AWS_TLS": "false", "KEYWARD_WEB_IDENTITY_ALLOWED_ADDRESSES": "127.0.0.1"}
         env["KEYWARD_KEY_STORES_ALLOWED_ADDRESSES"] = "127.0.0.1"
         command, log = [self.binary, "server", "--config", self.config], self.directory / "log"
-        with log.open("w") as output, subprocess.Popen(command, env=env, stderr=output) as node:
-            try:
-                wait_until(lambda: node.poll() is not None or self.call("cluster", "status", "--check").returncode == 0)
-                assert node.poll() is None, log.read_text()
-                yield self
-            finally:
-                node.kill()
+        with Process(command, log, env=env) as node:
+            node.wait_until(lambda: self.call("cluster", "status", "--check").returncode == 0)
+            yield self
 
     def call(self, *arguments, **env):
         command = [self.binary, *map(str, arguments)]

@@ -9,6 +9,7 @@ from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
 import pytest
+from processes import Process
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, accepts_connections, reserve_ports, run, wait_until
 from tokens import SOFTHSM, SoftHsm
 
@@ -80,17 +81,10 @@ class Host:
 
     @contextmanager
     def running(self):
-        log = self.directory / "node.log"
-        with log.open("w") as output:
-            command = [self.binary, "server", "--config", self.directory / "keyward.toml"]
-            process = subprocess.Popen(command, stderr=output, env=self.env)
-        try:
-            wait_until(lambda: process.poll() is not None or accepts_connections(self.port))
-            assert process.poll() is None, log.read_text()
+        command = [self.binary, "server", "--config", self.directory / "keyward.toml"]
+        with Process(command, self.directory / "node.log", env=self.env) as process:
+            process.wait_until(lambda: accepts_connections(self.port))
             yield
-        finally:
-            process.kill()
-            process.wait()
 
     def assert_decrypts(self):
         (self.directory / "opened").unlink(missing_ok=True)

@@ -1,7 +1,6 @@
 """Regions that are set up as in docs/operate/setup.md, and whose nodes can change their binaries."""
 
 import dataclasses
-import http.client
 import json
 import pathlib
 import signal
@@ -9,6 +8,7 @@ import subprocess
 import time
 
 from environment import without_settings
+from processes import Process
 from support import ACCOUNT, TIMEOUT_SECONDS, wait_until
 
 HOST = "127.0.0.1"
@@ -63,7 +63,7 @@ class Server:
 
     node: "Node"
     binary: Binary
-    process: subprocess.Popen
+    process: Process
     in_service: bool = False
 
     def __str__(self):
@@ -95,15 +95,10 @@ class Node:
         """Starts the node, and waits until it is ready."""
         with self.log.open("a") as log:
             print(f"starting the {binary.name} binary", file=log, flush=True)
-            # Linux divides the CPU between sessions, so with its own a node keeps its lease on a busy machine.
-            # Signals to the test's process group then miss the node, so `setpriv` ends it with the test.
-            command = ["setpriv", "--pdeathsig", "KILL", binary.path, "server", "--config", self.config]
-            process = subprocess.Popen(
-                command, env=binary.env, stdin=subprocess.DEVNULL, stdout=log, stderr=log, start_new_session=True
-            )
+        command = [binary.path, "server", "--config", self.config]
+        process = Process(command, self.log, "a", env=binary.env, start_new_session=True)
         self.server = Server(self, binary, process)
-        wait_until(lambda: process.poll() is not None or self._is_ready())
-        assert process.poll() is None, self.log.read_text()[-3000:]
+        process.wait_ready(self.observe_address)
         self.server.in_service = True
         # docs/operate/nodes.md asks for this pause before the next node stops.
         time.sleep(1)
@@ -122,16 +117,6 @@ class Node:
         self.server.in_service = False
         self.server.process.send_signal(signal_number)
         return self.server.process.wait(TIMEOUT_SECONDS)
-
-    def _is_ready(self):
-        connection = http.client.HTTPConnection(self.observe_address, timeout=TIMEOUT_SECONDS)
-        try:
-            connection.request("GET", "/readyz")
-            return connection.getresponse().status == 200
-        except ConnectionError:
-            return False
-        finally:
-            connection.close()
 
 
 class Region:

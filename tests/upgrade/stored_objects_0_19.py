@@ -2,9 +2,10 @@
 
 import shutil
 
+from processes import Process
 from stored_objects import FILE_ROOT, user
 from stored_objects_0_10 import Objects010
-from stored_regions import Deployment, Node, Server
+from stored_regions import Deployment, Node
 from support import wait_until
 
 THIRD_REGION = "ap-south-1"
@@ -18,14 +19,14 @@ def third_node(deployment: Deployment) -> Node:
     return deployment.further_node(THIRD_REGION, THIRD_REGION)
 
 
-def follow(node: Node) -> Server:
+def follow(node: Node) -> Process:
     """Starts the job of the third Region, and waits for its first run."""
     deployment, files = node.deployment, f"{THIRD_REGION}/backup"
     options = ["--endpoint", node.address, "--ca", f"{THIRD_REGION}/ca.pem", "--cert", f"{files}.pem"]
     options += ["--key", f"{files}.key", "--output", "json", "--timeout", "60"]
     command = [deployment.binary, "backup", "run", "--follow", "--to", STORE, *options]
     job = deployment.spawn(command, deployment.directory / "job.log")
-    wait_until(lambda: job.is_running() and '"Problems": []' in job.log.read_text())
+    job.wait_until(lambda: '"Problems": []' in job.output())
     return job
 
 

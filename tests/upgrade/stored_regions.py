@@ -15,6 +15,7 @@ from unittest import mock
 
 import boto3
 from botocore.config import Config
+from processes import Process
 from stored_certificates import write_server_certificate
 from support import OTHER_REGION, REGION, TIMEOUT_SECONDS, wait_until
 
@@ -53,35 +54,6 @@ class Clock:
         }
 
 
-class Server:
-    """A process that logs to a file."""
-
-    def __init__(self, command: list[Argument], log: Path, deployment: "Deployment") -> None:
-        self.log = log
-        with log.open("w") as output:
-            self.process = subprocess.Popen(
-                [str(part) for part in command],
-                stdin=subprocess.DEVNULL,
-                stdout=output,
-                stderr=output,
-                cwd=deployment.directory,
-                env=deployment.environment(),
-            )
-
-    def is_running(self) -> bool:
-        """Returns true, or fails with the log."""
-        assert self.process.poll() is None, self.log.read_text()
-        return True
-
-    def stop(self) -> None:
-        self.process.terminate()
-        assert self.process.wait(TIMEOUT_SECONDS) == 0, self.log.read_text()
-
-    def kill(self) -> None:
-        self.process.kill()
-        self.process.wait()
-
-
 class Node:
     """A node, and the command line of its Region's callers. Relative paths start at the fixture's directory."""
 
@@ -90,7 +62,7 @@ class Node:
         self.directory = deployment.directory / name
         self.config = self.directory / "keyward.toml"
         self.address, self.aws_address = f"{HOST}:{port}", f"{HOST}:{port + 1}"
-        self.server: Server | None = None
+        self.server: Process | None = None
 
     def run(
         self, *arguments: Argument, caller: str = "", stdin: str = "", may_prompt: bool = True
@@ -149,13 +121,14 @@ class Node:
         assert result.returncode == 0, f"{arguments}: {result.stdout}{result.stderr}"
         return json.loads(result.stdout)
 
-    def launch(self) -> Server:
+    def launch(self) -> Process:
         log = self.deployment.directory / f"{self.name}.log"
         self.server = self.deployment.spawn([self.deployment.binary, "server", "--config", self.config], log)
         return self.server
 
     def wait_until_serving(self) -> None:
-        wait_until(lambda: self.server and self.server.is_running() and self.succeeds("principal", "list"))
+        assert self.server
+        self.server.wait_until(lambda: self.succeeds("principal", "list"))
 
     def start(self) -> None:
         self.launch()
@@ -178,7 +151,7 @@ class Deployment:
         self.eu, self.us = Node(self, REGION, REGION, port), Node(self, OTHER_REGION, OTHER_REGION, port + 2)
         self.nodes = {REGION: self.eu, OTHER_REGION: self.us}
         self.s3_address = f"{HOST}:{port + 4}"
-        self._servers: list[Server] = []
+        self._servers: list[Process] = []
 
     def __enter__(self) -> Self:
         return self
@@ -196,8 +169,8 @@ class Deployment:
         """Returns a third node. Only one of them can run at a time."""
         return Node(self, region, name, self.port + 6)
 
-    def spawn(self, command: list[Argument], log: Path) -> Server:
-        self._servers.append(Server(command, log, self))
+    def spawn(self, command: list[Argument], log: Path) -> Process:
+        self._servers.append(Process(command, log, cwd=self.directory, env=self.environment()))
         return self._servers[-1]
 
     def start(self) -> None:
@@ -240,7 +213,7 @@ class Deployment:
         )
         command: list[Argument] = [self.binary.with_name("keyward-s3"), "--config", directory / "s3.toml"]
         server = self.spawn(command, self.directory / "s3.log")
-        wait_until(lambda: server.is_running() and "listening on" in server.log.read_text())
+        server.wait_until(lambda: "listening on" in server.output())
         yield
         server.stop()
 

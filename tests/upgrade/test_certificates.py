@@ -184,7 +184,7 @@ def test_a_node_that_cannot_write_its_ca_file_warns_and_serves(empty):  # noqa: 
     ca = node.directory / "ca.pem"
     original = ca.read_text()
     # A directory in the place of the temporary file stops even root.
-    (node.directory / f"ca.pem.{node.server.process.pid}.new").mkdir()
+    (node.directory / f"ca.pem.{node.server.pid}.new").mkdir()
     remove_a_node(node)
     wait_until(lambda: "CA file has a former authority" in node.server.log.read_text())
     assert ca.read_text() == original
