@@ -151,7 +151,7 @@ BENCHMARKS = [
     ),
     region("costly", "A costly policy", "64 callers of one account run the most costly key policy, on three nodes."),
     region("recording", "Audit trail", "A node with a trail, compared with one without."),
-    Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-audit", "record_cost")),
+    Benchmark("audit", "Audit records", "The trail without a server.", example("keyward-trail", "record_cost")),
     Benchmark(
         "trail",
         "A compressed trail",

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_client::{Client, Retry};
-use keyward_env::{Env, RealEnv};
+use keyward_env::RealEnv;
 use keyward_proto::v1;
 
 use crate::report::{Verdict, figure, figure_with_limit};

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_client::Client;
-use keyward_env::{Env, RealEnv};
+use keyward_env::RealEnv;
 use keyward_load::{Target, percentile};
 use keyward_pkcs11::STORE_TOKEN_THREADS;
 use keyward_proto::v1;

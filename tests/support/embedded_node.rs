@@ -8,7 +8,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use fixed_roots::FixedRootStore;
-use keyward_audit::{RealFiles, Trail, TrailConfig};
+use keyward_audit::RealFiles;
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
@@ -20,6 +20,7 @@ use keyward_server_aws::{AwsServer, AwsServerConfig};
 use keyward_server_grpc::{GrpcServer, GrpcTransport, ServerConfig};
 use keyward_service::{Audit, Kms};
 use keyward_state::{Table, Timers};
+use keyward_trail::{Trail, TrailConfig};
 
 /// So small that each window of a benchmark pays for the compression of its records.
 pub const SEGMENT_BYTES: u64 = 2 << 20;

@@ -117,6 +117,15 @@ impl Entropy for OsEntropy {
     }
 }
 
+/// Keeps core dumps and debuggers from this process's memory. An error names the system call that has failed.
+pub fn forbid_dumps() -> Result<(), (&'static str, rustix::io::Errno)> {
+    use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
+    setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
+        .map_err(|error| ("setrlimit(RLIMIT_CORE, 0)", error))?;
+    set_dumpable_behavior(DumpableBehavior::NotDumpable)
+        .map_err(|error| ("prctl(PR_SET_DUMPABLE, 0)", error))
+}
+
 /// What [`RealEnv::wall_now_ms`] adds to the real time.
 static SKEW_MS: AtomicI64 = AtomicI64::new(0);
 

@@ -54,7 +54,9 @@ pub enum Command {
     Dev(DevCommand),
     // `key`, `cluster` and all other commands of the crate `commands`, each at the top level.
     #[command(flatten)]
-    Common(keyward_host::Command),
+    Common(keyward_commands::Command),
+    #[command(flatten)]
+    Host(keyward_host::Command),
     /// Give names to connections, for --profile
     #[command(subcommand)]
     Profile(keyward_commands::profiles::ProfileCommand),

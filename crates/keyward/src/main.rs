@@ -78,7 +78,7 @@ fn start(cli: Cli) -> ExitCode {
     drop(keyward_outgoing::tls_provider().install_default());
     let workers = match cli.command {
         // It only passes calls on. More threads would cost memory, and time to wake each other.
-        Command::Common(keyward_host::Command::KubernetesPlugin(_)) => 1,
+        Command::Common(keyward_commands::Command::KubernetesPlugin(_)) => 1,
         _ => std::thread::available_parallelism().map_or(2, usize::from),
     };
     let runtime =
@@ -100,9 +100,10 @@ async fn run(mut cli: Cli) -> Result<(), Failure> {
     cli.connect.check_key_option()?;
     match (&cli.profile_name, &cli.command) {
         (None, _) => {}
-        (Some(name), Command::Common(_) | Command::Ui(_) | Command::Profile(_)) => {
-            keyward_commands::profiles::apply_profile(name, &mut cli.connect)?
-        }
+        (
+            Some(name),
+            Command::Common(_) | Command::Host(_) | Command::Ui(_) | Command::Profile(_),
+        ) => keyward_commands::profiles::apply_profile(name, &mut cli.connect)?,
         (Some(_), _) => {
             return Err(Failure::usage("this command uses no profile").next("omit --profile"));
         }
@@ -114,18 +115,19 @@ async fn run(mut cli: Cli) -> Result<(), Failure> {
                 Failure::from_error(e)
                     .next("`keyward config check` shows the effective configuration")
             })?;
-            keyward_node::start_log(&config.observe);
-            keyward_node::run(config, RunMode::Serve, keyward_node::shutdown_signal()).await
+            keyward_terminal::start_log(&config.observe.log, config.observe.log_format);
+            keyward_node::run(config, RunMode::Serve, keyward_terminal::shutdown_signal()).await
         }
         Command::Config(ConfigCommand::Check { file, overrides }) => {
             let config = Config::load(&file.config, &overrides).map_err(Failure::from_error)?;
             keyward_node::check(&config, format)
         }
         Command::Dev(command) => keyward_dev::run(command, &cli.connect).await,
-        Command::Common(command) => command.run(&cli.connect).await,
+        Command::Common(command) => command.run(&cli.connect, &keyward_host::ThisMachine).await,
+        Command::Host(command) => command.run(&cli.connect).await,
         Command::Profile(command) => command.run(&cli.connect),
         Command::Ui(args) => {
-            keyward_ui::run(args, &cli.connect, keyward_node::shutdown_signal()).await
+            keyward_ui::run(args, &cli.connect, keyward_terminal::shutdown_signal()).await
         }
         Command::Drill(command) => keyward_drill::drill(format, command).await,
         Command::Parity => {

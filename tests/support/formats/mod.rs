@@ -24,8 +24,9 @@ const RECIPE: &str = "\
 The files of a Region version never change once it has landed. To change a format:
   1. Add a Region version N (`RegionVersion` in crates/contract/model).
   2. Declare a new field with `#[serde(with = \"codec::Since::<N>\")]`. Put a new variant at the
-     end, and give it a field with `#[serde(with = \"codec::Requires::<N>\")]`. List a new table,
-     row of `meta` or message in the crate's formats.rs, after `formats.since(N)`.
+     end, and give it a field with `#[serde(with = \"codec::Requires::<N>\")]`. A new table or
+     row of `meta` declares its version. List a new message in the crate's formats.rs, after
+     `formats.since(N)`.
   3. Write tests/formats/vN: KEYWARD_NEW_FORMATS=1 cargo test --workspace --lib formats::
 If N is your own version and has not landed, delete tests/formats/vN and repeat step 3.
 If you only renamed a type, a field or a variant, rename it in the files too.";

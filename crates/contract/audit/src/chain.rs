@@ -80,10 +80,11 @@ fn split(line: &[u8]) -> Option<[&[u8]; 3]> {
 }
 
 /// The state of SHA-256 after a record's body.
-pub(crate) struct BodyHash(Context);
+pub struct BodyHash(Context);
 
 impl BodyHash {
-    pub(crate) fn new(body: &[u8]) -> Self {
+    /// Hashes the body of a record.
+    pub fn new(body: &[u8]) -> Self {
         let mut context = Context::new(&SHA256);
         context.update(body);
         Self(context)

@@ -4,7 +4,7 @@
 //! A record stores each fact once, in the form that all versions can read. What follows from these
 //! facts is added here, when a record is read. So it costs calls nothing, and old records get it too.
 
-pub(crate) mod account;
+pub mod account;
 mod identity;
 mod parameters;
 #[cfg(test)]

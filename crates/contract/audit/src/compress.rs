@@ -24,7 +24,7 @@ const WINDOW_BYTES: usize = 4 * 1024 * 1024;
 /// Replaces a closed segment with its compressed copy, unless `is_cancelled` returns true first.
 /// The copy is on disk before the original is removed. If a crash leaves both, readers use the
 /// original. Returns the versions of the original and of the copy.
-pub(crate) fn compress(
+pub fn compress(
     files: &dyn Files,
     dir: &Path,
     first: u64,
@@ -54,9 +54,11 @@ pub(crate) fn compress(
 }
 
 /// Reads or writes a file sequentially.
-pub(crate) struct Stream {
-    pub(crate) file: Arc<dyn SegmentFile>,
-    pub(crate) offset: u64,
+pub struct Stream {
+    /// The file.
+    pub file: Arc<dyn SegmentFile>,
+    /// Where the next read begins.
+    pub offset: u64,
 }
 
 impl Read for Stream {

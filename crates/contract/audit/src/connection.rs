@@ -58,11 +58,12 @@ impl ConnectionInfo {
 /// A principal, and the certificate or the access key that it used, as serialized JSON.
 #[derive(Clone, Debug)]
 pub struct Actor {
-    pub(crate) principal: PrincipalArn,
+    /// The principal that acts.
+    pub principal: PrincipalArn,
     /// The account whose budgets the records use. By default, that of the principal.
     pub payer: AccountId,
     /// Whether this is a web identity, or a session that derives from one.
-    pub(crate) has_token: bool,
+    pub has_token: bool,
     /// `,"certificateSerial":"..."`. Empty for an access key.
     pub(crate) serial: Box<[u8]>,
     /// `{"type":...}`.

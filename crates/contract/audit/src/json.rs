@@ -223,7 +223,7 @@ pub(crate) fn hex(out: &mut Vec<u8>, bytes: &[u8]) {
 }
 
 /// Returns a number as eight lower-case hexadecimal digits.
-pub(crate) fn hex_u32(number: u32) -> [u8; 8] {
+pub fn hex_u32(number: u32) -> [u8; 8] {
     std::array::from_fn(|index| HEX[(number >> (28 - 4 * index) & 15) as usize])
 }
 
@@ -272,7 +272,7 @@ pub(crate) fn iso_8601(out: &mut Vec<u8>, time: Timestamp) {
 }
 
 /// Returns the time as a string in the same format.
-pub(crate) fn iso_8601_text(time: Timestamp) -> String {
+pub fn iso_8601_text(time: Timestamp) -> String {
     let mut out = Vec::new();
     iso_8601(&mut out, time);
     String::from_utf8_lossy(&out).into_owned()

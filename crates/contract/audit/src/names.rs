@@ -7,6 +7,9 @@ use keyward_model::{ErrorCode, KmsError, RENAMED_RPCS};
 use crate::connection::account_in;
 use crate::read::Filter;
 
+/// The name of a summary's record.
+pub const SUMMARY_EVENT: &str = "SummarizeCalls";
+
 /// The events that are no calls.
 const OWN_EVENTS: &str = "ActivateDomainKey AdoptAuditRecords AnnounceChange ApplyChange \
     ChangeMembership ChangeQuota ClaimCertificate DeleteExpiredKeyMaterial DeleteKey DeregisterRoot \

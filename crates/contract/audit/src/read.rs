@@ -8,19 +8,17 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use keyward_model::{KmsError, RegionVersion, Timestamp};
-use keyward_model::{Reason, stored_texts};
+use keyward_model::{KmsError, Reason, RegionVersion, Timestamp, stored_texts};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
 use crate::error::{Damage, ReadError};
 use crate::files::{Files, SegmentFile};
-use crate::index::wanted_names;
-use crate::json;
 use crate::recorded_token::{RecordedToken, TokenFilter};
-use crate::ring;
 use crate::scan::{ScanItem, SegmentScanner};
 use crate::segment::{self, DamageKind};
+use crate::wanted::wanted_names;
+use crate::{json, ring};
 
 /// The order of the records.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -348,23 +346,22 @@ pub fn recorded_reason(record: &serde_json::Value) -> (Reason, Option<&str>) {
     )
 }
 
-pub(crate) fn list(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, ReadError> {
+/// Returns the first sequence number of each segment in a directory.
+pub fn list(files: &dyn Files, dir: &Path) -> Result<Vec<u64>, ReadError> {
     let names = || files.list(dir).map_err(ReadError::file("list", dir.to_owned()));
     // One listing can miss both names of a segment that is being compressed.
     Ok(segment::first_sequences(&[names()?, names()?].concat()))
 }
 
 /// Returns the first sequence number of each segment, and of its successor.
-pub(crate) fn segments(
-    files: &dyn Files,
-    dir: &Path,
-) -> Result<Vec<(u64, Option<u64>)>, ReadError> {
+pub fn segments(files: &dyn Files, dir: &Path) -> Result<Vec<(u64, Option<u64>)>, ReadError> {
     let firsts = list(files, dir)?;
     let nexts = firsts.iter().skip(1).copied().map(Some).chain([None]);
     Ok(firsts.iter().copied().zip(nexts).collect())
 }
 
-pub(crate) fn open_segment(
+/// Opens the segment that begins with the record `first`.
+pub fn open_segment(
     files: &dyn Files,
     dir: &Path,
     first: u64,
@@ -394,7 +391,7 @@ pub fn read(files: Arc<dyn Files>, dir: &Path, filter: Filter) -> Result<TrailRe
 
 /// Returns the record of the call with this request id, as JSON. Searches the newest segment first,
 /// and further ones while `goes_on` returns true. Blocks on the disk.
-pub(crate) fn find_request(
+pub fn find_request(
     files: &dyn Files,
     dir: &Path,
     id: &str,
@@ -497,7 +494,8 @@ impl Iterator for TrailReader {
 }
 
 impl TrailReader {
-    pub(crate) fn new(
+    /// Reads the matching records of these segments.
+    pub fn new(
         files: Arc<dyn Files>,
         dir: &Path,
         segments: Vec<(u64, Option<u64>)>,

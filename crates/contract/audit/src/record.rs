@@ -171,7 +171,7 @@ impl<'a> Record<'a> {
 
     /// Writes the body of a line: the part between the chain hash and the event's id (see
     /// `segment::frame`).
-    pub(crate) fn write(&self, out: &mut Vec<u8>) {
+    pub fn write(&self, out: &mut Vec<u8>) {
         // Data for which CloudTrail has no field.
         let mut recipient = None;
         if let UserIdentity::Principal(actor) = self.identity {
@@ -308,7 +308,7 @@ impl<'a> Record<'a> {
     }
 
     /// Returns the name of the error, as AWS's protocol of the service has it.
-    pub(crate) fn error_name(&self) -> Option<&'static str> {
+    pub fn error_name(&self) -> Option<&'static str> {
         let failure = self.failure?;
         let service = match self.source {
             EventSource::Kms => AwsService::Kms,

@@ -10,7 +10,7 @@ use crate::segment::{DamageKind, LineItem, LineReader, check_line, parse_header}
 
 /// A result of [`SegmentScanner::next`].
 #[derive(Debug)]
-pub(crate) enum ScanItem {
+pub enum ScanItem {
     /// A record with this sequence number. [`SegmentScanner::line`] returns its line.
     Record(u64),
     /// Damage. Scanning continues after it. Consecutive damaged lines are reported once.
@@ -20,7 +20,7 @@ pub(crate) enum ScanItem {
 }
 
 /// A scanner of one segment.
-pub(crate) struct SegmentScanner {
+pub struct SegmentScanner {
     path: PathBuf,
     lines: LineReader,
     /// The expected sequence number of the next record.
@@ -38,7 +38,7 @@ pub(crate) struct SegmentScanner {
 impl SegmentScanner {
     /// Creates a scanner that starts at the beginning of the segment. `next_segment` is the first
     /// sequence number of the next segment, if there is one.
-    pub(crate) fn new(
+    pub fn new(
         path: PathBuf,
         file: Arc<dyn SegmentFile>,
         first: u64,
@@ -61,12 +61,12 @@ impl SegmentScanner {
     }
 
     /// Returns the open file.
-    pub(crate) fn file(&self) -> Arc<dyn SegmentFile> {
+    pub fn file(&self) -> Arc<dyn SegmentFile> {
         self.lines.file()
     }
 
     /// Returns the line of the last record, without its line break.
-    pub(crate) fn line(&self) -> &[u8] {
+    pub fn line(&self) -> &[u8] {
         self.lines.line()
     }
 
@@ -76,12 +76,12 @@ impl SegmentScanner {
     }
 
     /// Returns the current position, in bytes from the start of the file.
-    pub(crate) fn offset(&self) -> u64 {
+    pub fn offset(&self) -> u64 {
         self.lines.offset()
     }
 
     /// Returns the expected sequence number of the next record.
-    pub(crate) fn expected(&self) -> u64 {
+    pub fn expected(&self) -> u64 {
         self.expected
     }
 
@@ -97,7 +97,7 @@ impl SegmentScanner {
     }
 
     /// Returns the next item. In a `growing` segment, zeros mean that the end is reached for now.
-    pub(crate) fn next(&mut self, growing: bool) -> io::Result<ScanItem> {
+    pub fn next(&mut self, growing: bool) -> io::Result<ScanItem> {
         loop {
             if let Some(found) = self.pending_record.take() {
                 return Ok(self.record_item(found));

@@ -46,7 +46,7 @@ const BEFORE_NODE: &[u8] = b",\"nodeId\":";
 /// Number of digits of the largest sequence number or node id.
 const NUMBER_DIGITS: usize = 20;
 /// Maximum number of bytes in a line before the record's body.
-pub(crate) const BEFORE_BODY_BYTES: usize = LINE_START.len()
+pub const BEFORE_BODY_BYTES: usize = LINE_START.len()
     + CRC_DIGITS
     + BEFORE_SEQUENCE.len()
     + NUMBER_DIGITS
@@ -61,17 +61,17 @@ pub(crate) const NUMBERS_OFFSET: usize = LINE_START.len() + CRC_DIGITS;
 const HEADER_BYTES_MAX: usize = 256;
 
 /// Returns the path of the segment whose first record has the sequence number `first`.
-pub(crate) fn path(dir: &Path, first: u64) -> PathBuf {
+pub fn path(dir: &Path, first: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}"))
 }
 
 /// Returns the path that a segment has once it is compressed.
-pub(crate) fn compressed_path(dir: &Path, first: u64) -> PathBuf {
+pub fn compressed_path(dir: &Path, first: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}{COMPRESSED}"))
 }
 
 /// Opens a segment for reading, whether it is compressed or not. Returns its path too.
-pub(crate) fn open(
+pub fn open(
     files: &dyn Files,
     dir: &Path,
     first: u64,
@@ -89,12 +89,12 @@ pub(crate) fn open(
 
 /// Returns the path that the segment with the first sequence number `first` has while it is being
 /// created.
-pub(crate) fn unfinished_path(dir: &Path, first: u64) -> PathBuf {
+pub fn unfinished_path(dir: &Path, first: u64) -> PathBuf {
     dir.join(format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}{UNFINISHED}"))
 }
 
 /// Returns an unused path for data that is moved out of the trail at the record `first`.
-pub(crate) fn damaged_path(files: &dyn Files, dir: &Path, first: u64) -> io::Result<PathBuf> {
+pub fn damaged_path(files: &dyn Files, dir: &Path, first: u64) -> io::Result<PathBuf> {
     let (names, mut name) = (files.list(dir)?, format!("{PREFIX}{first:0NAME_DIGITS$}{SUFFIX}"));
     let start = name.len();
     name.push_str(DAMAGED);
@@ -108,7 +108,7 @@ pub(crate) fn damaged_path(files: &dyn Files, dir: &Path, first: u64) -> io::Res
 }
 
 /// Returns true for the file names of [`unfinished_path`].
-pub(crate) fn is_unfinished(name: &str) -> bool {
+pub fn is_unfinished(name: &str) -> bool {
     name.strip_suffix(UNFINISHED).is_some_and(|name| first_in_name(name).is_some())
 }
 
@@ -119,14 +119,14 @@ pub(crate) fn is_lookalike(name: &str) -> bool {
 }
 
 /// Returns the first sequence number from the name of a segment that is not compressed.
-pub(crate) fn first_in_name(name: &str) -> Option<u64> {
+pub fn first_in_name(name: &str) -> Option<u64> {
     let digits = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
     let is_number = digits.len() == NAME_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse().ok())?.filter(|first| *first > 0)
 }
 
 /// Returns the first sequence numbers of all segments among the file names, in ascending order.
-pub(crate) fn first_sequences(names: &[String]) -> Vec<u64> {
+pub fn first_sequences(names: &[String]) -> Vec<u64> {
     let names = names.iter().map(|name| name.strip_suffix(COMPRESSED).unwrap_or(name));
     let mut firsts: Vec<u64> = names.filter_map(first_in_name).collect();
     firsts.sort_unstable();
@@ -144,7 +144,7 @@ fn finish_line(out: &mut Vec<u8>, start: usize, opening: &[u8]) {
 }
 
 /// Returns a segment's first line.
-pub(crate) fn header(node: NodeId, first: u64, previous: ChainHash) -> Vec<u8> {
+pub fn header(node: NodeId, first: u64, previous: ChainHash) -> Vec<u8> {
     let mut out = Vec::with_capacity(HEADER_BYTES_MAX);
     out.extend_from_slice(HEADER_START);
     out.extend_from_slice(&[b'0'; CRC_DIGITS]);
@@ -164,7 +164,7 @@ pub(crate) fn header(node: NodeId, first: u64, previous: ChainHash) -> Vec<u8> {
 /// and the chain hash in front of the body, and the event's id after it. The body begins
 /// [`BEFORE_BODY_BYTES`] after the start of the buffer. Returns where the line starts in the
 /// buffer, and its chain hash.
-pub(crate) fn frame(
+pub fn frame(
     buffer: &mut Vec<u8>,
     body: BodyHash,
     sequence: u64,
@@ -198,8 +198,7 @@ pub(crate) fn frame(
 }
 
 /// Appends the line for a body in another buffer.
-#[cfg(test)]
-pub(crate) fn line(out: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64, body: &[u8]) {
+pub fn line(out: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64, body: &[u8]) {
     let mut buffer = vec![0; BEFORE_BODY_BYTES];
     buffer.extend_from_slice(body);
     let (start, _) =
@@ -210,7 +209,7 @@ pub(crate) fn line(out: &mut Vec<u8>, sequence: u64, node: NodeId, boot: u64, bo
 /// Returns an event's id, which is unique without drawing random bytes for each record. It is a
 /// UUID of version 8 (RFC 9562, section 5.8): 60 bits of the sequence number, and 62 random bits
 /// that were drawn when the trail was opened.
-pub(crate) fn event_id(boot: u64, sequence: u64) -> [u8; 16] {
+pub fn event_id(boot: u64, sequence: u64) -> [u8; 16] {
     let mut id = [0; 16];
     let sequence = (sequence >> 12) << 16 | 0x8000 | sequence & 0xfff;
     id[..8].copy_from_slice(&sequence.to_be_bytes());
@@ -309,7 +308,7 @@ pub(crate) fn split_line(bytes: &[u8]) -> Option<(&[u8], &[u8])> {
 /// The first line of a segment.
 #[derive(Clone, Copy, Deserialize)]
 #[serde(rename_all = "camelCase", deny_unknown_fields)]
-pub(crate) struct SegmentHeader {
+pub struct SegmentHeader {
     #[serde(rename = "crc32")]
     _crc32: serde::de::IgnoredAny,
     version: u64,
@@ -317,7 +316,7 @@ pub(crate) struct SegmentHeader {
     pub(crate) first_sequence: u64,
     /// The chain hash of the record before the segment.
     #[serde(default)]
-    pub(crate) previous: ChainHash,
+    pub previous: ChainHash,
 }
 
 /// Parses a header of this version or of an earlier one.
@@ -329,7 +328,7 @@ pub(crate) fn parse_header(line: &[u8]) -> Option<SegmentHeader> {
 }
 
 /// Reads the header of a segment. Returns `None` if it is damaged.
-pub(crate) fn read_header(file: &dyn SegmentFile) -> io::Result<Option<SegmentHeader>> {
+pub fn read_header(file: &dyn SegmentFile) -> io::Result<Option<SegmentHeader>> {
     let mut bytes = [0; HEADER_BYTES_MAX];
     let read = file.read_at(0, &mut bytes)?;
     Ok(split_line(&bytes[..read]).and_then(|(line, _)| parse_header(line)))

@@ -114,7 +114,7 @@ impl Verification {
 
     /// Checks one segment, and further ones while `goes_on` returns true. `removed_before` returns
     /// how far the running node has applied its retention by now.
-    pub(crate) fn advance(
+    pub fn advance(
         &mut self,
         files: &dyn Files,
         dir: &Path,
@@ -158,7 +158,7 @@ impl Verification {
     }
 
     /// Reports records that the running node has not written. `next` is its next sequence number.
-    pub(crate) fn check_end(&mut self, dir: &Path, next: u64) {
+    pub fn check_end(&mut self, dir: &Path, next: u64) {
         if self.last.sequence >= next {
             let problem =
                 format!("the node has not written records {next} to {}", self.last.sequence);
@@ -302,7 +302,7 @@ fn has_surplus(
 }
 
 /// Returns true if the segment with this head is intact, and matches the head.
-pub(crate) fn has_head(files: &dyn Files, dir: &Path, head: ChainHead) -> Result<bool, ReadError> {
+pub fn has_head(files: &dyn Files, dir: &Path, head: ChainHead) -> Result<bool, ReadError> {
     let first = list(files, dir)?.into_iter().rfind(|first| *first <= head.sequence);
     let Some(first) = first else { return Ok(false) };
     let committed = CommittedHeads { first, heads: vec![head] };

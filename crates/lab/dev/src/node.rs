@@ -106,14 +106,14 @@ fn watcher(path: &Path) -> Result<CallWatcher, Failure> {
 /// Runs a node until shutdown, or until the parent process ends.
 pub(super) async fn run(args: NodeArgs) -> Result<(), Failure> {
     exit_with_parent()?;
-    let stop = keyward_node::shutdown_signal();
+    let stop = keyward_terminal::shutdown_signal();
     let directory = args.config.parent().unwrap_or(Path::new("."));
     let region = DevRegion::read(&directory.join(".."))?;
     let mut config =
         Config::load_file(&args.config, &args.overrides).map_err(Failure::from_error)?;
     // Not in the file, because a drill can give that to an earlier release.
     config.audit.reserve_bytes.get_or_insert(RESERVE_BYTES);
-    keyward_node::start_log(&config.observe);
+    keyward_terminal::start_log(&config.observe.log, config.observe.log_format);
     follow_clock_offset(args.clock_offset);
     let wrap = |node, transport| isolating_transport(node, transport, args.isolated_nodes);
     let development = Development {

@@ -10,10 +10,11 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, Region, Timestamp};
 use keyward_node::{
     AuditSection, AwsSection, CALLER_CERTIFICATE_DAYS, CallerFiles, Config, ConfigSource,
-    Development, FileOptions, HsmSection, NodeSection, ObserveSection, RegionsSection, RootSpec,
-    TimerProfile, TlsSection, certificate_seconds,
+    Development, HsmSection, NodeSection, ObserveSection, RegionsSection, TimerProfile, TlsSection,
+    certificate_seconds,
 };
 use keyward_proto::v1;
+use keyward_roots::{FileOptions, RootSpec};
 use keyward_terminal::output::errln;
 use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
@@ -121,7 +122,7 @@ mod as_text {
 #[derive(Clone)]
 pub struct DevRegion {
     pub(super) directory: PathBuf,
-    /// Its configuration.
+    /// The settings with which the Region was created.
     pub config: DevRegionConfig,
 }
 

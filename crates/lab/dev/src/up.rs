@@ -5,8 +5,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, Region};
-use keyward_node::shutdown_signal;
-use keyward_terminal::Failure;
+use keyward_terminal::{Failure, shutdown_signal};
 
 use crate::allow::AllowArgs;
 use crate::baseline::Baseline;

@@ -77,7 +77,7 @@ fn parse_patience(text: &str) -> Result<Duration, &'static str> {
 
 pub async fn run(format: Format, args: AppArgs) -> Result<(), Failure> {
     let (stop, mut stopped) = tokio::sync::oneshot::channel();
-    keyward_commands::on_stop_signal(|exit| {
+    keyward_terminal::on_stop_signal(|exit| {
         drop(stop.send(Failure::new("the drill was stopped, and has no report").with_exit(exit)));
     })?;
     let log = report::prepare(&args.report)?;

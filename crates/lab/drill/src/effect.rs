@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use clap::Parser;
 use keyward_check::OperationOutcome;
 use keyward_check::key::KeyAction;
-use keyward_commands::{KeyCommand, PrincipalCommand, QuotaCommand, RegionCommand};
+use keyward_commands::{Command, KeyCommand, PrincipalCommand, QuotaCommand, RegionCommand};
 use keyward_dev::DevCommand;
-use keyward_host::{ClusterCommand, Command};
+use keyward_host::{ClusterCommand, Command as Host, SnapshotCommand};
 use keyward_quota::{Limit, QuotaName, Scope, Window};
 use keyward_terminal::Exit;
 
@@ -39,17 +39,17 @@ pub enum Effect {
 /// Returns the intended effect of a step.
 pub fn effect_of(step: &StepRecord) -> Effect {
     let Some(command) = step.command.strip_prefix("keyward ") else { return Effect::Other };
-    // `Command::Snapshot` contains a type of `keyward-node`, and this crate does not depend on that
-    // crate. So the text of the command has to identify `snapshot restore`.
-    if command.starts_with("snapshot restore") {
-        return Effect::Recovery { region: Some(step.region.clone()) };
-    }
     let words = std::iter::once("keyward".to_owned()).chain(split_words(command));
     let Ok(line) = StepCommandLine::try_parse_from(words) else { return Effect::Other };
     let command = match line.command {
         StepCommand::Common(command) => command,
         StepCommand::Dev(DevCommand::Clock(_)) => return Effect::ClockAdvance,
-        StepCommand::Dev(_) => return Effect::Other,
+        StepCommand::Host(
+            Host::Cluster(ClusterCommand::Recover(_)) | Host::Snapshot(SnapshotCommand::Restore(_)),
+        ) => {
+            return Effect::Recovery { region: Some(step.region.clone()) };
+        }
+        StepCommand::Dev(_) | StepCommand::Host(_) => return Effect::Other,
     };
     match command {
         Command::Key(command) => key_effect(command),
@@ -60,9 +60,6 @@ pub fn effect_of(step: &StepRecord) -> Effect {
             Effect::Principal { arn, enabled: true, all_regions: wait.all_regions() }
         }
         Command::Quota(command) => quota_effect(&command),
-        Command::Cluster(ClusterCommand::Recover(_)) => {
-            Effect::Recovery { region: Some(step.region.clone()) }
-        }
         Command::Region(RegionCommand::Promote { .. }) => Effect::Recovery { region: None },
         _ => Effect::Other,
     }

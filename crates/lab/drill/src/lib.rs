@@ -229,7 +229,7 @@ async fn run(
         }
     };
     let (stop, mut stopped) = tokio::sync::oneshot::channel();
-    keyward_commands::on_stop_signal(|exit| {
+    keyward_terminal::on_stop_signal(|exit| {
         drop(stop.send(Failure::new("the drill was stopped, and has no report").with_exit(exit)));
     })?;
     // The directories are created first, so that a drill does not run if its report cannot be

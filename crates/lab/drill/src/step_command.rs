@@ -19,7 +19,9 @@ pub struct StepCommandLine {
 pub enum StepCommand {
     // `key`, `cluster` and all other commands of the crate `commands`, each at the top level.
     #[command(flatten)]
-    Common(keyward_host::Command),
+    Common(keyward_commands::Command),
+    #[command(flatten)]
+    Host(keyward_host::Command),
     #[command(subcommand)]
     Dev(DevCommand),
 }

@@ -5,8 +5,7 @@ use std::collections::BTreeSet;
 
 use clap::Parser;
 use keyward_commands::faults::FaultRuleCommand;
-use keyward_commands::{KeyCommand, PrincipalCommand, QuotaCommand, fetch_status};
-use keyward_host::Command;
+use keyward_commands::{Command, KeyCommand, PrincipalCommand, QuotaCommand, fetch_status};
 use keyward_load::{Attempts, Call, ClientConnection};
 use keyward_terminal::output::errln;
 use keyward_terminal::{Exit, Failure};

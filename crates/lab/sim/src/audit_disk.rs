@@ -11,12 +11,12 @@ use std::time::Duration;
 
 use keyward_audit::testing::{DiskFaults, FaultyFiles};
 use keyward_audit::{
-    ChainHash, CommittedHeads, Files, Filter, MappedFile, ReadError, SegmentFile, Trail,
-    TrailConfig, Verification,
+    ChainHash, CommittedHeads, Files, Filter, MappedFile, ReadError, SegmentFile, Verification,
 };
 use keyward_env::Env;
 use keyward_model::{NodeId, Region};
 use keyward_service::Audit;
+use keyward_trail::{Trail, TrailConfig};
 use parking_lot::Mutex;
 
 use crate::env::SimEnv;

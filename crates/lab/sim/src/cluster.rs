@@ -6,12 +6,12 @@ mod disks;
 mod operator;
 mod root_devices;
 
+use keyward_env::Env;
 use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_env::Env;
 use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::{
     ARENA_BYTES_MIN, ArenaConfig, EnvClock, Hsm, HsmConfig, RootId, RootWatchConfig,
@@ -154,7 +154,7 @@ pub struct Cluster {
 
 /// Calls `Node::start` and boxes the future while the environment is still generic. With a concrete
 /// environment, rustc 1.95 fails to prove that the future is `Send` (rust-lang/rust#100013).
-fn start_node<E: Env>(
+fn start_node<E: keyward_raft::NodeEnv>(
     config: NodeConfig,
     env: E,
     log: MemStore,

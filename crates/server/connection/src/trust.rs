@@ -142,7 +142,7 @@ pub struct TrustedRegion {
     pub region: Region,
     /// Distinguishes Regions of the same name.
     pub region_id: [u8; 16],
-    /// Its authorities.
+    /// The current and the former certificate authorities of the Region.
     pub authorities: RegionAuthorities,
 }
 

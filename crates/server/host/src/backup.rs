@@ -1,48 +1,22 @@
-//! `keyward backup`: copies snapshots and audit trails to a store, and reads them back
-//! (`docs/decisions/0027-scheduled-backups.md`).
+//! `keyward backup`: reads stores, and restores from them. `keyward_backup` has the job and the layout.
 //!
-//! * `layout.rs`, `parts.rs` and `labels.rs`: the names of the objects. `manifest.rs`: what a store knows besides.
-//! * `catalog.rs` orders the snapshots by their lineage. `earlier.rs` is for those that have none.
-//! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`,
-//!   `comparison.rs` and `retention.rs`. `follow.rs` stores the changes between two runs.
 //! * `chain.rs` joins a snapshot with its parts. With that, `contents.rs` fetches, and `verify.rs` verifies.
 //! * `restore.rs` takes any sources to the planner, with the ends that `sources.rs` finds. `survivor.rs` does
 //!   that for a recovery, and `rehearse.rs` for a test.
-//! * `rule.rs`: the backup rule, and what is in no backup.
 
-mod catalog;
 mod chain;
-mod chain_ends;
-mod comparison;
 mod contents;
-mod earlier;
-mod follow;
-mod labels;
-mod layout;
-mod manifest;
-mod parts;
-mod record;
 mod rehearse;
 pub(crate) mod restore;
-mod retention;
-mod rule;
-pub(crate) mod run;
-mod signed_heads;
-mod snapshots;
 mod sources;
 pub(crate) mod survivor;
-mod trails;
 mod verify;
 
-use std::time::Duration;
-
 use clap::{Args, Subcommand};
-use keyward_object_store::{S3Options, Store};
+use keyward_backup::store::{S3Options, Store};
+use keyward_backup::{open, rule, run};
 use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure};
-
-/// A store may take this many times as long as a call of the Region.
-const STORE_TIMEOUT_FACTOR: u64 = 3;
 
 /// The commands of `keyward backup`.
 #[derive(Subcommand)]
@@ -116,24 +90,10 @@ pub struct StoreArgs {
     s3: S3Options,
 }
 
-pub(crate) fn open(
-    connect: &ConnectArgs,
-    location: &str,
-    s3: &S3Options,
-) -> Result<Store, Failure> {
-    Store::open(location, s3, Duration::from_secs(STORE_TIMEOUT_FACTOR * connect.timeout))
-}
-
 impl StoreArgs {
     fn open(&self, connect: &ConnectArgs) -> Result<Store, Failure> {
         open(connect, &self.from, &self.s3)
     }
-}
-
-/// Formats milliseconds since 1970 as RFC 3339.
-fn format_time(ms: i64) -> String {
-    let at = prost_types::Timestamp { seconds: ms.div_euclid(1000), nanos: 0 };
-    keyward_terminal::output::date(Some(&at))
 }
 
 /// A misspelt variable would switch off retention unnoticed. It must not stop the backups.

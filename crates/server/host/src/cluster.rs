@@ -1,16 +1,27 @@
 //! `keyward cluster`: manages the nodes of a Region.
 
+pub(crate) mod claim;
+pub(crate) mod config_file;
+pub(crate) mod init;
+pub(crate) mod join;
+pub(crate) mod prepare;
+pub(crate) mod readdress;
+pub(crate) mod recover;
+pub(crate) mod recover_operator;
+pub(crate) mod release;
+pub(crate) mod resume;
+pub(crate) mod running;
+pub(crate) mod stopped;
+
 use std::path::PathBuf;
+use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_commands::cluster_health::{
     Health, Verdict, fetch_status, judge_from_here, status_to_judge,
 };
 use keyward_commands::upgrade::{UpgradeCommand, Versions, upgrade};
-use keyward_node::{
-    ClaimArgs, InitArgs, JoinArgs, PrepareArgs, ReaddressArgs, RecoverOperatorArgs, ResumeArgs,
-    claim, init, invite, join, prepare, readdress, recover_operator, resume,
-};
+use keyward_node::setup::invitation::invite;
 use keyward_proto::v1;
 use keyward_terminal::output::{
     Format, date, objects, outln, print_done, print_fields, print_json, print_list,
@@ -18,6 +29,13 @@ use keyward_terminal::output::{
 use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::{Value, json};
 
+use self::claim::{ClaimArgs, claim};
+use self::init::{InitArgs, init};
+use self::join::{JoinArgs, join};
+use self::prepare::{PrepareArgs, prepare};
+use self::readdress::{ReaddressArgs, readdress};
+use self::recover_operator::{RecoverOperatorArgs, recover_operator};
+use self::resume::{ResumeArgs, resume};
 use crate::backup::survivor::RecoverWithStore;
 use crate::ca_file::{AFTER_REMOVAL, current_authority};
 
@@ -312,4 +330,17 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
         }
         print_json(shown);
     }
+}
+
+/// The default of `--timeout`, for commands that wait for a Region, in seconds.
+pub(crate) const WAIT_SECONDS: u64 = 600;
+
+/// Returns `--timeout` if it is on the command line. The option that all commands have shares its
+/// name, so clap also supplies `KEYWARD_TIMEOUT`, which is meant for single calls.
+pub(crate) fn given_timeout(seconds: u64) -> Option<Duration> {
+    let is_timeout = |argument: std::ffi::OsString| {
+        matches!(argument.to_string_lossy().split('=').next(), Some("--timeout" | "--patience"))
+    };
+    // Clocks can add this much without an overflow.
+    std::env::args_os().any(is_timeout).then(|| Duration::from_secs(seconds.min(u32::MAX.into())))
 }

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use clap::Args;
 use keyward_env::{Env, RealEnv};
-use keyward_node::Pkcs11Options;
 use keyward_pkcs11::{Pkcs11Mechanism, TokenFinding, TokenReport};
+use keyward_roots::Pkcs11Options;
 use keyward_terminal::output::{Format, objects, outln, print_fields, print_list};
 use keyward_terminal::{Exit, Failure};
 use serde_json::{Value, json};

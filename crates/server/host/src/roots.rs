@@ -6,14 +6,13 @@ use clap::Subcommand;
 use keyward_client::Client;
 use keyward_hsm::Sharing;
 use keyward_input::{Input, Kind};
-use keyward_node::RootSpec;
 use keyward_proto::v1;
+use keyward_roots::RootSpec;
 use keyward_terminal::output::{
     Format, check_secret_output, format_fields, objects, outln, print_done, print_fields,
     print_json, print_list, print_secret,
 };
-use keyward_terminal::prompt;
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::{ConnectArgs, Failure, prompt};
 use serde_json::{Value, json};
 
 use crate::root_probe::{ProbeArgs, probe};

@@ -1,14 +1,102 @@
-//! `keyward snapshot`. The node's crate has these commands, but knows no backup store.
+//! `keyward snapshot`: saves, inspects, verifies and restores backups of a Region.
+
+mod authorities;
+mod content;
+pub(crate) mod inspect;
+pub(crate) mod offline_hsm;
+mod operator;
+mod recovery;
+mod restore;
+mod restore_error;
+mod running_members;
+mod save;
+mod verify;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use keyward_node::{RestoreArgs, SnapshotFileCommand};
-use keyward_object_store::S3Options;
+use keyward_backup::store::S3Options;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
 use crate::backup::restore::{Restore, Wanted};
+
+pub use recovery::verify_signer;
+pub use restore::{
+    FetchedEnd, RestoreArgs, Restored, StoreContents, StoredEnd, StoredTrail, UnreadFile,
+    data_directory, restore, snapshot_newest_directory,
+};
+
+/// The commands of `keyward snapshot` that write or read a file.
+#[derive(Subcommand)]
+pub enum SnapshotFileCommand {
+    /// Save a snapshot of the Region, encrypted and signed, while the Region serves (operators
+    /// only)
+    #[command(after_help = "Examples:
+  keyward snapshot save /backup/eu-west-1.snapshot
+  keyward snapshot save - | ssh vault 'cat > eu-west-1.snapshot'")]
+    Save(save::SaveArgs),
+    /// Show what a snapshot contains and what decrypts it; needs no root. With --ca (KEYWARD_CA) or
+    /// --recovery-key, also check its signature
+    #[command(after_help = "Example:\n  keyward snapshot inspect /backup/eu-west-1.snapshot --ca \
+                            /etc/keyward/ca.pem")]
+    Inspect {
+        /// The snapshot; `-` reads it from standard input
+        file: PathBuf,
+        /// The recovery key, whose pin the signature must match
+        #[command(flatten)]
+        recovery: recovery::RecoveryKeyArgs,
+    },
+    /// Check that a snapshot can be restored: decrypt all of it, with every sealed token in it,
+    /// using the recovery key or the roots of a node
+    #[command(after_help = "Examples:
+  keyward snapshot verify /backup/eu-west-1.snapshot --recovery-key recovery.key
+  keyward snapshot verify /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml")]
+    Verify(verify::VerifyArgs),
+}
+
+/// The options that name a node and further roots.
+#[derive(Args, Clone, Debug)]
+pub struct NodeRootsArgs {
+    /// The node's configuration file
+    #[arg(
+        long,
+        env = "KEYWARD_CONFIG",
+        default_value = "/etc/keyward/keyward.toml",
+        value_name = "FILE"
+    )]
+    pub config: PathBuf,
+    #[command(flatten)]
+    pub(crate) roots: RootsArgs,
+}
+
+/// The options that name further roots, and open roots.
+#[derive(Args, Clone, Debug)]
+pub struct RootsArgs {
+    /// Another node's configuration file, or its roots.toml, to use its roots, too. Can be given
+    /// several times
+    #[arg(long, value_name = "FILE")]
+    roots_of: Vec<PathBuf>,
+    /// File with mode 0600 that holds a share of a Shamir root. Can be given several times; at a
+    /// terminal, the command prompts for missing ones
+    #[arg(long, value_name = "FILE")]
+    share: Vec<PathBuf>,
+}
+
+/// Runs a command.
+async fn run_on_file(
+    connect: &ConnectArgs,
+    format: Format,
+    command: SnapshotFileCommand,
+) -> Result<(), Failure> {
+    match command {
+        SnapshotFileCommand::Save(args) => save::save(connect, format, args).await,
+        SnapshotFileCommand::Inspect { file, recovery } => {
+            inspect::inspect(connect, format, file, recovery.read(connect)?).await
+        }
+        SnapshotFileCommand::Verify(args) => verify::verify(connect, format, args).await,
+    }
+}
 
 /// The commands of `keyward snapshot`.
 #[derive(Subcommand)]
@@ -48,18 +136,19 @@ pub async fn snapshot(
     command: SnapshotCommand,
 ) -> Result<(), Failure> {
     match command {
-        SnapshotCommand::File(command) => keyward_node::snapshot(connect, format, command).await,
-        SnapshotCommand::Restore(args) => Box::pin(restore(connect, format, *args)).await,
+        SnapshotCommand::File(command) => run_on_file(connect, format, command).await,
+        SnapshotCommand::Restore(args) => Box::pin(restore_from_file(connect, format, *args)).await,
     }
 }
 
-async fn restore(
+async fn restore_from_file(
     connect: &ConnectArgs,
     format: Format,
     mut args: RestoreWithStore,
 ) -> Result<(), Failure> {
     args.restore.file = args.file;
-    let stores = args.store.iter().map(|location| crate::backup::open(connect, location, &args.s3));
+    let stores =
+        args.store.iter().map(|location| keyward_backup::open(connect, location, &args.s3));
     let stores = stores.collect::<Result<_, _>>()?;
     let restore = Restore { args: args.restore, stores, wanted: Wanted::default() };
     restore.run(connect, Some(format), &std::env::temp_dir()).await.map(drop)

@@ -6,15 +6,11 @@
 //! * `waiting.rs` runs while the node has no certificate. `invitation_file.rs` joins meanwhile.
 //! * `founder.rs` creates the Region.
 //! * `messages.rs` has the requests that the secret allows, and `responder.rs` answers them.
-//! * `prepare.rs`, `release.rs` and `claim.rs` are the operator's steps before, at and after the founding.
 
-mod claim;
 mod founder;
-mod inputs;
+pub mod inputs;
 mod invitation_file;
-mod messages;
-mod prepare;
-mod release;
+pub mod messages;
 mod responder;
 mod section;
 mod waiting;
@@ -28,11 +24,8 @@ use keyward_founding::Standing;
 use keyward_service::Kms;
 use keyward_terminal::Failure;
 
-pub use self::claim::{ClaimArgs, claim, quoted};
 use self::founder::Draft;
 pub use self::inputs::public_key;
-pub use self::prepare::{PrepareArgs, prepare, prepare_files};
-pub use self::release::release;
 use self::responder::{Responder, Role};
 pub use self::section::BootstrapSection;
 use crate::config::Config;

@@ -11,11 +11,12 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use keyward_audit::{BUDGET_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SyncMode};
 use keyward_connection::{Limits, Proxies};
 use keyward_hsm::RootWatchConfig;
 use keyward_model::{NodeId, Region};
+use keyward_roots::RootSpec;
 use keyward_state::Timers;
+use keyward_trail::{BUDGET_BYTES_DEFAULT, SEGMENT_BYTES_DEFAULT, SyncMode};
 use keyward_usage::Grouping;
 use serde::{Deserialize, Serialize};
 
@@ -24,7 +25,7 @@ pub use self::key_stores::{KeyStoresSection, PROXY_TIMEOUT_MS_MAX};
 pub use self::load::{ConfigError, ConfigFile, ConfigSource, Overrides};
 pub use self::variables::node_variables;
 pub use self::web_identity::WebIdentitySection;
-use crate::roots::RootSpec;
+pub use keyward_terminal::LogFormat;
 
 /// The configuration of a node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -334,18 +335,8 @@ impl Default for ObserveSection {
     }
 }
 
-/// The format of log lines.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
-#[serde(rename_all = "lowercase")]
-pub enum LogFormat {
-    /// Plain text, for people.
-    Text,
-    /// One JSON object per line, for programs.
-    Json,
-}
-
 /// A set of Raft and lease timers for a kind of network.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize, clap::ValueEnum)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum TimerProfile {
     /// For round trips under 50 ms.
@@ -356,6 +347,18 @@ pub enum TimerProfile {
 }
 
 impl TimerProfile {
+    /// All profiles.
+    pub const ALL: [Self; 2] = [Self::Default, Self::Quick];
+
+    /// Returns the value of the setting `timers`.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Default => "default",
+            Self::Quick => "quick",
+        }
+    }
+
     /// Returns the timers of this profile.
     #[must_use]
     pub const fn timers(self) -> Timers {

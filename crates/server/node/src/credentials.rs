@@ -44,6 +44,7 @@ pub struct Credentials {
 }
 
 impl Credentials {
+    /// Manages the certificates that `tls` uses.
     pub fn new(tls: Terminator, reloaded: watch::Receiver<Config>) -> Self {
         let config = reloaded.borrow().clone();
         let lifetime = Duration::from_secs(config.tls.certificate_seconds.into());

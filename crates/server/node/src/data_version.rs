@@ -7,7 +7,7 @@ use keyward_state::RegionVersion;
 use keyward_terminal::Failure;
 
 /// Fails if this binary is too old for the data in `data`. Changes nothing on the disk.
-pub(crate) async fn check(data: &Path) -> Result<(), Failure> {
+pub async fn check(data: &Path) -> Result<(), Failure> {
     let directory = data.to_owned();
     let newest = RegionVersion::NEWEST;
     match RealEnv.blocking(move || keyward_raft::data_version(&directory)).await {

@@ -1,10 +1,8 @@
-//! A node on its host: how it is configured, set up, started, backed up and repaired.
+//! The daemon: how a node is configured, starts, enters its Region, reports on itself and stops. It reads no
+//! command line. `keyward_host` has the commands that create, repair and restore a node.
 //!
-//! * [`Config`] is its configuration, from a file and variables (`config/`), and [`RootSpec`] one of its root keys.
+//! * [`Config`] is its configuration, from a file and variables (`config/`).
 //! * [`run`] starts it, and runs it until shutdown.
-//! * [`init`] creates a Region, and [`join`] adds a node to one.
-//! * [`recover`], [`resume`], [`recover_operator`], [`readdress`] and [`restore`] are for
-//!   disasters.
 //!
 //! **Invariant:** this crate reads files and starts the layers below. Those layers decide what a
 //! Region does.
@@ -13,23 +11,22 @@
 //! * `server.rs` starts a node, and `stop.rs` stops it. `observe.rs` serves its metrics, and
 //!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
 //!   `unwritable.rs` reports a disk that has stopped it.
-//! * `setup.rs` has the commands that create a Region or join one. With `bootstrap.rs`, a node does
-//!   that by itself.
-//! * `roots/` has the options of each root provider, and reaches TPMs and other key services.
-//! * `snapshot/` saves, verifies and restores backups. `recovery_key/` has the key that opens them.
+//! * With `bootstrap.rs`, a node creates a Region or joins one by itself. `setup.rs` has the steps that it
+//!   shares with the commands for that.
+//! * `roots.rs` keeps the node's roots open. `recovery_key.rs` has the files of the key that opens backups.
 //! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
 //!   custom key stores. Both connect through `outbound.rs`.
 //! * `rehearsal.rs` keeps a copy that only tests a backup on its machine.
-//! * `stopped.rs` opens the disks of a stopped node, for the commands that repair it.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 
 mod aws_certificate;
-mod bootstrap;
-mod config;
-mod credentials;
-mod data_version;
+pub mod bootstrap;
+pub mod config;
+pub mod credentials;
+pub mod data_version;
 mod development;
+pub mod file_rollback;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
@@ -37,32 +34,24 @@ mod health;
 mod issuer_client;
 mod metric_help;
 mod notify;
-mod observe;
+pub mod observe;
 mod old_metrics;
 mod outbound;
-mod readdress;
-mod recover;
-mod recover_operator;
 pub mod recovery_key;
 mod rehearsal;
 mod reserve;
-mod resume;
 mod retired;
-mod roots;
-mod server;
-mod setup;
-mod snapshot;
+pub mod roots;
+pub mod server;
+pub mod setup;
 mod stop;
-mod stopped;
 mod store_connector;
 mod targets;
 mod unwritable;
 mod usage_metrics;
 mod watch;
 
-pub use bootstrap::{
-    BootstrapSection, ClaimArgs, PrepareArgs, claim, prepare, prepare_files, quoted, release,
-};
+pub use bootstrap::BootstrapSection;
 pub use config::{AllowedAddress, WebIdentitySection, node_variables};
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,
@@ -75,21 +64,7 @@ pub use keyward_service::FIXED_ACCESS_KEY;
 pub use keyward_service::{
     CUSTOM_ID_TAG, CUSTOM_MATERIAL_TAG, CallWatcher, Emulation, WatchedCall,
 };
-pub use observe::{start_log, start_metrics};
-pub use readdress::{ReaddressArgs, readdress};
-pub use recover::{RecoverArgs, recover};
-pub use recover_operator::{RecoverOperatorArgs, recover_operator};
+pub use observe::start_metrics;
 pub use rehearsal::{PARENT_VARIABLE, end_with_parent};
-pub use resume::{ResumeArgs, resume};
-pub use roots::{AwsKmsOptions, TpmOptions, record_of_roots};
-pub use roots::{FileOptions, PassphraseOptions, Pkcs11Options, RootSpec, ShamirOptions};
+pub use roots::record_of_roots;
 pub use server::{RunMode, check, run, run_for_development};
-pub use setup::{
-    InitArgs, JoinArgs, NodeArgs, check_invitation, init, invite, join, new_invitation,
-};
-pub use snapshot::{
-    FetchedEnd, LaterBackup, RestoreArgs, Restored, StoreContents, StoredEnd, StoredTrail,
-    UnreadFile, data_directory, restore, snapshot_newest_directory,
-};
-pub use snapshot::{NodeRootsArgs, SnapshotFileCommand, snapshot, verify_signer};
-pub use stop::shutdown_signal;

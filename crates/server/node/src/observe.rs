@@ -1,7 +1,7 @@
-//! The log, and the pages of metrics.
+//! The pages of metrics.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
@@ -16,15 +16,11 @@ use keyward_env::{Env, RealEnv};
 use keyward_listener::{Listener, http};
 use keyward_model::ErrorCode;
 use keyward_service::Kms;
-use keyward_terminal::Failure;
 use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusHandle};
 use parking_lot::Mutex;
 use tower::ServiceExt;
-use tracing_subscriber::layer::SubscriberExt;
-use tracing_subscriber::util::SubscriberInitExt;
-use tracing_subscriber::{EnvFilter, Layer, Registry, fmt, reload};
 
-use crate::config::{Config, LogFormat, ObserveSection};
+use crate::config::{Config, ObserveSection};
 use crate::metric_help::describe_metrics;
 use crate::old_metrics;
 use crate::usage_metrics::UsageMetrics;
@@ -42,52 +38,6 @@ const WATCHED_ERRORS: [ErrorCode; 3] = [
     ErrorCode::KeyUnavailableException,
     ErrorCode::KMSInternalException,
 ];
-
-/// Standard error, as the log writes to it. A line that cannot be written is lost and counted.
-/// (`tracing-subscriber` itself would report the error on standard error, and panic.)
-struct StderrWriter;
-
-impl std::io::Write for StderrWriter {
-    fn write(&mut self, bytes: &[u8]) -> std::io::Result<usize> {
-        if std::io::stderr().write_all(bytes).is_err() {
-            metrics::counter!("keyward_log_lines_lost_total").increment(1);
-        }
-        Ok(bytes.len())
-    }
-
-    fn flush(&mut self) -> std::io::Result<()> {
-        Ok(())
-    }
-}
-
-/// The filter of this process's log.
-static LOG_FILTER: OnceLock<reload::Handle<EnvFilter, Registry>> = OnceLock::new();
-
-fn log_filter(section: &ObserveSection) -> EnvFilter {
-    EnvFilter::try_new(&section.log).unwrap_or_else(|_| EnvFilter::new("info"))
-}
-
-/// Starts the log. Lines go to standard error.
-pub fn start_log(section: &ObserveSection) {
-    let (filter, handle) = reload::Layer::new(log_filter(section));
-    let lines = fmt::layer().with_writer(|| StderrWriter);
-    let lines = match section.log_format {
-        LogFormat::Text => lines.with_ansi(false).boxed(),
-        LogFormat::Json => lines.json().boxed(),
-    };
-    // Further nodes in the same process (in tests) share the log of the first one.
-    if tracing_subscriber::registry().with(filter).with(lines).try_init().is_ok() {
-        let _ = LOG_FILTER.set(handle);
-    }
-}
-
-/// Replaces the filter of the running log.
-pub fn set_log_filter(section: &ObserveSection) -> Result<(), Failure> {
-    match LOG_FILTER.get() {
-        Some(handle) => handle.reload(log_filter(section)).map_err(Failure::from_error),
-        None => Ok(()),
-    }
-}
 
 /// The metrics of this process.
 #[derive(Clone)]

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::{self, FusedFuture, FutureExt};
-use keyward_audit::{RealFiles, Retention, Trail, TrailConfig};
+use keyward_audit::RealFiles;
 use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
 use keyward_env::{BoxFuture, Env, LocalBoxFuture, RealEnv};
 use keyward_hsm::{ArenaConfig, EnvClock, Hsm, HsmConfig};
@@ -19,17 +19,16 @@ use keyward_service::{Audit, Kms, RecordBudget, RegionDelays};
 use keyward_state::{State, Table};
 use keyward_terminal::output::{Format, print_line};
 use keyward_terminal::{Failure, pem};
+use keyward_trail::{Retention, Trail, TrailConfig};
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
-use crate::aws_certificate;
-use crate::bootstrap;
 use crate::config::Config;
 use crate::credentials::{self, Credentials};
 use crate::development::Development;
 use crate::issuer_client::HttpsIssuers;
-use crate::observe;
 use crate::roots::{self, Roots};
 use crate::store_connector::{self, StoreConnector, StoreSettings};
+use crate::{aws_certificate, bootstrap, observe};
 
 /// With this variable, a node generates no RSA key before a call needs one. That saves seconds of
 /// CPU time at each start, for tests that start many nodes.
@@ -145,7 +144,7 @@ async fn reload_on_hangup(
         let reloaded = config.reload().map_err(Failure::from_error).and_then(|new| {
             let store_settings = StoreSettings::load(&new.key_stores)?;
             certificate_reloader.reload(&new)?;
-            observe::set_log_filter(&new.observe)?;
+            keyward_terminal::set_log_filter(&new.observe.log)?;
             stores.replace(store_settings);
             if (&new.proxy, new.limits) != (&config.proxy, config.limits) {
                 tracing::warn!("changes of [proxy] and [limits] take effect at the next start");

@@ -8,8 +8,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_server_aws::AwsServer;
 use keyward_server_grpc::GrpcServer;
 use keyward_service::Kms;
-use keyward_terminal::Failure;
-use tokio::signal::unix::{SignalKind, signal};
+use keyward_terminal::{Failure, shutdown_signal};
 use tokio::sync::{oneshot, watch};
 
 use crate::notify;
@@ -117,23 +116,5 @@ async fn fatal_error(kms: &Kms<RealEnv>) -> Failure {
             };
         }
         RealEnv.sleep(POLL_INTERVAL).await;
-    }
-}
-
-/// Completes on SIGTERM or SIGINT. Signals count from this call on, so a node that is still
-/// starting stops once it is up.
-pub fn shutdown_signal() -> impl Future<Output = ()> + Send {
-    let terminate = signal(SignalKind::terminate());
-    let interrupt = signal(SignalKind::interrupt());
-    async {
-        match (terminate, interrupt) {
-            (Ok(mut terminate), Ok(mut interrupt)) => {
-                tokio::select! {
-                    _ = terminate.recv() => {}
-                    _ = interrupt.recv() => {}
-                }
-            }
-            _ => std::future::pending().await,
-        }
     }
 }

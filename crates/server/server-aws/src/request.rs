@@ -40,7 +40,7 @@ use crate::retries::{invocation_id, mention_earlier_attempts};
 use crate::sigv4::{Service, SignedRequest, presigned};
 use crate::web_identity;
 
-static NEEDS: HeaderName = HeaderName::from_static(keyward_service::NEEDS_HEADER);
+static NEEDS: HeaderName = HeaderName::from_static(keyward_model::root_needs::NEEDS_HEADER);
 
 /// The services behind the server.
 pub(crate) struct Services {

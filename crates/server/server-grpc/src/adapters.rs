@@ -25,7 +25,12 @@ pub(crate) type Handled<T = ()> = Result<T, KmsError>;
 /// The messages of a stream.
 pub(crate) type Pieces<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>>;
 
-#[allow(unused_mut, unused_variables, reason = "all adapters have one shape")]
+#[allow(
+    unused_mut,
+    unused_variables,
+    clippy::let_and_return,
+    reason = "all adapters have one shape"
+)]
 mod generated {
     use keyward_proto::v1;
     use zeroize::Zeroize;

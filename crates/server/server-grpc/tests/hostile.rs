@@ -15,11 +15,12 @@ use std::time::Duration;
 
 use base64::Engine;
 use bytes::Bytes;
+use fixed_roots::FixedRootStore;
 use futures_util::{StreamExt, future, stream};
 use http_body::Frame;
 use http_body_util::StreamBody;
 use hyper_util::rt::TokioIo;
-use keyward_audit::{RealFiles, Trail, TrailConfig};
+use keyward_audit::RealFiles;
 use keyward_authority::{Authority, Issuer, signing_request};
 use keyward_connection::{PrivateKeyPem, TlsFiles};
 use keyward_env::{Env, OsEntropy, RealEnv};
@@ -37,6 +38,8 @@ use keyward_raft::{Node, NodeConfig};
 use keyward_server_grpc::{GrpcServer, ServerConfig};
 use keyward_service::{Audit, Caller, InitializationRequest, Kms, NodeCredentials};
 use keyward_state::{MemStore, Purpose, Timers};
+use keyward_trail::{Trail, TrailConfig};
+use no_peers::NoPeers;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName};
 use rustls::{ClientConfig, RootCertStore};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWriteExt, DuplexStream};
@@ -47,9 +50,6 @@ use tokio_rustls::client::TlsStream;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Code, Request, Status};
 use tower::{Service, ServiceExt, service_fn};
-
-use fixed_roots::FixedRootStore;
-use no_peers::NoPeers;
 
 const REGION: &str = "eu-west-1";
 const OPERATOR: &str = "arn:aws:iam::111122223333:user/operator";

@@ -9,11 +9,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-use keyward_audit::{Audience, AuditError, ClientDetails, Health, Pair, Record, Trail, Value};
+use budgets::{RecordBudget, Spending};
+use keyward_audit::{Audience, ClientDetails, Pair, Record, Value};
 use keyward_env::{Env, LogLimit};
 use keyward_model::{ErrorCode, KmsError, Reason, Region, Timestamp};
-
-use budgets::{RecordBudget, Spending};
+use keyward_trail::{AuditError, Health, Trail};
 use unreported::Unreported;
 
 /// Maximum time to close the audit trail when the node stops.

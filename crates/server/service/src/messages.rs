@@ -6,16 +6,16 @@ pub(crate) mod stores;
 
 use std::time::Duration;
 
-use keyward_audit::{Filter, RecordPage, TokenFilter, Verification};
+use keyward_audit::{Filter, TokenFilter, Verification};
 use keyward_hsm::{ResealRequest, RootId};
 use keyward_model::{
     AccountId, DomainKeyId, KeyId, KeyMaterialId, KmsError, NodeId, PeerAction, Region,
 };
 use keyward_state::{ChangeToken, Cursor, DiskCounter, Timers};
-use serde::{Deserialize, Serialize};
-
+use keyward_trail::RecordPage;
 use quota::{QuotaRequest, QuotaResponse};
 use roots::{RootCommand, RootResponse};
+use serde::{Deserialize, Serialize};
 
 /// A request to the service layer of another node. Serialized by position.
 #[derive(Debug, Serialize, Deserialize)]

@@ -8,8 +8,7 @@
 
 use keyward_state::Table;
 
-use crate::ROW_PART_BYTES_MAX;
-use crate::error::SnapshotError;
+use crate::{ROW_PART_BYTES_MAX, SnapshotError};
 
 pub(crate) const TABLE: u8 = 1;
 pub(crate) const ROW: u8 = 2;

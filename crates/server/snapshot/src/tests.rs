@@ -143,7 +143,10 @@ fn edges(file: &[u8]) -> Vec<usize> {
 
 fn read(snapshot: &TestSnapshot, file: &[u8]) -> Result<Vec<Row>, SnapshotError> {
     let reader = Reader::open(file)?;
-    let opener = snapshot.hsm.open_file_key(&reader.header().file_key()?)?;
+    let opener = snapshot
+        .hsm
+        .open_file_key(&reader.header().file_key()?)
+        .map_err(|error| SnapshotError::Hsm(error.into()))?;
     let mut rows = Vec::new();
     let read = reader.rows::<SnapshotError>(opener, &mut |table, key, value| {
         rows.push((table, key.to_vec(), value.to_vec()));
@@ -154,6 +157,15 @@ fn read(snapshot: &TestSnapshot, file: &[u8]) -> Result<Vec<Row>, SnapshotError>
         ReadOutcome::Stopped => panic!("the visitor did not stop"),
     }
     Ok(rows)
+}
+
+/// Returns where the certificate and the signature begin. Each follows its length, and they end the file.
+fn end_of_chunks(file: &[u8]) -> usize {
+    let after = |at: usize| {
+        let length = u32::from_be_bytes(*file.get(at..)?.first_chunk()?) as usize;
+        (length > 0).then_some(at + 4 + length)
+    };
+    (0..file.len()).rfind(|at| after(*at).and_then(after) == Some(file.len())).expect("a trailer")
 }
 
 #[tokio::test]
@@ -175,7 +187,9 @@ async fn a_written_snapshot_can_be_read_and_verified() {
     let other = trailer.verify(&TestAuthority::new().certificate);
     assert!(matches!(other, Err(SnapshotError::OtherAuthority { .. })));
     trailer.verify_signature().expect("as it was signed");
-    let altered = Trailer { digest: [0; 32], ..trailer };
+    let mut altered = snapshot.file.clone();
+    altered[end_of_chunks(&snapshot.file) - 1] ^= 1;
+    let altered = Reader::open(altered.as_slice()).expect("whole").skip().expect("whole");
     assert!(matches!(altered.verify_signature(), Err(SnapshotError::Signature { .. })));
 }
 
@@ -268,7 +282,9 @@ async fn nothing_can_be_read_without_a_root_of_the_region() {
     let snapshot = snapshot().await;
     let stranger = TestSnapshot { hsm: hsm(b"a stranger"), ..snapshot };
     let error = read(&stranger, &stranger.file).expect_err("rejected");
-    assert!(matches!(error, SnapshotError::Hsm(keyward_hsm::HsmError::DomainKeyNotOpen(_))));
+    assert!(
+        matches!(error, SnapshotError::Hsm(error) if matches!(error.downcast_ref(), Some(keyward_hsm::HsmError::DomainKeyNotOpen(_))))
+    );
     let sealed = Reader::open(stranger.file.as_slice()).unwrap().header().domain_key().unwrap();
     let error = stranger.hsm.open_domain_key(&sealed).await.expect_err("no copy");
     assert!(matches!(error, keyward_hsm::HsmError::NoCopyForRoot { .. }));
@@ -296,15 +312,23 @@ async fn snapshots_of_later_versions_are_rejected() {
 #[tokio::test]
 async fn a_certificate_for_another_purpose_is_rejected() {
     let snapshot = snapshot().await;
-    let trailer = Reader::open(snapshot.file.as_slice()).unwrap().skip().unwrap();
+    let file = snapshot.file.as_slice();
+    let end = end_of_chunks(file);
+    let append = |file: &mut Vec<u8>, bytes: &[u8]| {
+        file.extend([&u32::try_from(bytes.len()).unwrap().to_be_bytes(), bytes].concat());
+    };
     for uri in [
         "urn:keyward:node:2",
         "urn:keyward:snapshot:eu-west-1:00",
         "urn:keyward:snapshot:us-east-1:07",
     ] {
         let (key, certificate) = snapshot.authority.issue(uri);
-        let signature = key.sign(&signed_message(&trailer.digest)).expect("signed");
-        let forged = Trailer { certificate, signature, ..trailer.clone() };
+        let mut forged = file[..end].to_vec();
+        append(&mut forged, &certificate);
+        let digest = ring::digest::digest(&ring::digest::SHA256, &forged);
+        let message = signed_message(digest.as_ref().try_into().unwrap());
+        append(&mut forged, &key.sign(&message).expect("signed"));
+        let forged = Reader::open(forged.as_slice()).unwrap().skip().unwrap();
         let error = forged.verify(&snapshot.authority.certificate).expect_err("rejected");
         assert!(error.to_string().contains("for another purpose"), "{uri}: {error}");
     }

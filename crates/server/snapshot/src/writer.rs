@@ -6,11 +6,11 @@ use keyward_hsm::FileSealer;
 use keyward_state::Table;
 use ring::digest::{Context, SHA256};
 
-use crate::error::SnapshotError;
-use crate::header::Header;
 use crate::rows::{END, ROW, TABLE};
-use crate::signature::{digest_of, signed_message};
-use crate::{CHUNK_BYTES, FORMAT, HEADER_BYTES_MAX, LAST, MAGIC, PART_MAGIC};
+use crate::{
+    CHUNK_BYTES, FORMAT, HEADER_BYTES_MAX, Header, LAST, MAGIC, PART_MAGIC, SnapshotError,
+    digest_of, signed_message,
+};
 
 /// Signs a message ([`signed_message`]) with ECDSA P-256 and SHA-256. Returns ASN.1 DER.
 pub type SignFn<'a> = &'a dyn Fn(&[u8]) -> io::Result<Vec<u8>>;
@@ -89,7 +89,9 @@ impl<W: Write> Writer<W> {
 
     fn seal_chunk(&mut self, last: bool) -> Result<(), SnapshotError> {
         let mut chunk = std::mem::take(&mut self.chunk);
-        self.sealer.seal(last, &self.header_digest, &mut chunk)?;
+        self.sealer
+            .seal(last, &self.header_digest, &mut chunk)
+            .map_err(|it| SnapshotError::Hsm(it.into()))?;
         // The length fits: a chunk has at most CHUNK_BYTES and a tag.
         let length = chunk.len() as u32 | if last { LAST } else { 0 };
         self.write_hashed(&length.to_be_bytes())?;

@@ -7,6 +7,7 @@ mod scrub;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{
     AccountId, AliasName, DomainKeyId, KeyId, KeyMaterialId, KeyType, NodeId, PrincipalArn, Region,
     RegionVersion, Timestamp,
@@ -34,7 +35,7 @@ use crate::identities::issuer_keys::IssuerKeys;
 use crate::identities::rows::{ForeignPrincipal, PrincipalKinds};
 use crate::identities::session::NewSession;
 use crate::identities::signing_keys::SecretRenewal;
-use crate::ids::{Fingerprint, HistoryId};
+use crate::ids::Fingerprint;
 use crate::keys::grants::{Grant, GrantId};
 use crate::keys::import::ImportOptions;
 use crate::keys::multi_region::{Epoch, InitialProperties, KeyUpdate, OfferId};

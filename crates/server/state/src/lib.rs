@@ -84,9 +84,12 @@ pub use command::envelope::Envelope;
 pub use effects::Effect;
 pub use frozen::Frozen;
 pub use identities::*;
-pub use ids::{CallId, CommandId, Fingerprint, HistoryId, HomeId};
+pub use ids::{CallId, CommandId, Fingerprint, HomeId};
 pub use keys::*;
 pub use keyward_model::RegionVersion;
+pub use keyward_model::lineage::{
+    HistoryId, JournalPosition, Place, Precedence, sort_by_precedence,
+};
 pub use keyward_model::well_known::{RESTORED_NODE_DISTANCE, is_operator_of_restore};
 pub use keyward_sealed::SealedToken;
 pub use links::*;
@@ -97,7 +100,6 @@ pub use quotas::*;
 pub use records::*;
 pub use region_summary::RegionSummary;
 pub use replication::*;
-pub use restore::guesses::sort_by_precedence;
 pub use restore::keys::{LossCause, MergedKeys};
 pub use restore::rehearsal::RehearsalAuthority;
 pub use restore::revocations::EndedAccess;

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{RegionVersion, Timestamp};
 use keyward_sealed::SealedDomainKey;
 
@@ -10,7 +11,6 @@ use crate::backups::lineage::{StateLineage, read_lineage};
 use crate::cluster::recovery_key::RecoveryKey;
 use crate::cluster::rows::{DomainKey, RegionFacts, Root, read_facts};
 use crate::codec;
-use crate::ids::HistoryId;
 use crate::state::State;
 use crate::store::{StoreSnapshot, Table};
 

@@ -358,9 +358,11 @@ const OTHER_READERS: &[(&str, &str)] = &[
     ("server/node/src/credentials.rs", "its own files in the data directory"),
     ("server/node/src/observe.rs", "/proc"),
     ("server/node/src/setup/record.rs", "its own file in the data directory"),
-    ("server/node/src/snapshot/content.rs", "snapshots"),
-    ("server/node/src/snapshot/inspect.rs", "snapshots"),
-    ("server/node/src/snapshot/save.rs", "snapshots"),
+    ("server/host/src/snapshot/content.rs", "snapshots"),
+    ("server/host/src/snapshot/inspect.rs", "snapshots"),
+    ("server/host/src/snapshot/save.rs", "snapshots"),
+    ("tools/backup/src/snapshots.rs", "snapshots"),
+    ("tools/backup/src/store/directory.rs", "the objects of a store"),
     ("tools/s3/src/store/", "objects and their index"),
 ];
 
@@ -374,6 +376,8 @@ fn the_programs_read_files_only_through_this_crate() {
         "server/host",
         "server/hsm",
         "server/node",
+        "server/roots",
+        "tools/backup",
         "tools/terminal",
         "tools/commands",
         "tools/s3",

@@ -98,7 +98,7 @@ pub async fn bench(
 fn stop_on_signal(stop: StopSignal) -> Result<StopSignal, Failure> {
     let terminated = StopSignal::default();
     let result = terminated.clone();
-    crate::on_stop_signal(move |exit| {
+    keyward_terminal::on_stop_signal(move |exit| {
         if exit == Exit::Terminated {
             terminated.stop();
         }

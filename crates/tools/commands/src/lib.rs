@@ -4,13 +4,13 @@
 //! Region decides.
 //!
 //! # Files
+//! * `command.rs` lists the commands.
 //! * Each file has one command of `keyward`, such as `regions.rs` or `quotas.rs`. A
 //!   directory of the same name has its parts.
 //! * `keys.rs` and `keys/`: keys, aliases, grants, key stores, and the commands that use keys.
 //! * `access.rs` and `access/`: users, groups, roles, policies and approvals.
 //! * `checks.rs`: the list of checks, by which `cluster_health.rs` and `diagnose.rs` judge a Region.
 //! * `all_regions.rs`: changes that a command makes in every Region.
-//! * `signals.rs`: Ctrl-C and SIGTERM.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "the help texts document the options")]
@@ -23,8 +23,10 @@ pub mod authorities;
 pub mod bench;
 mod budgets;
 pub mod certificate_files;
+pub mod certificates;
 mod checks;
 pub mod cluster_health;
+mod command;
 pub mod diagnose;
 pub mod diff;
 pub mod faults;
@@ -35,6 +37,7 @@ mod fuzz;
 mod gaps;
 mod hsms;
 pub mod keys;
+mod kubernetes_plugin;
 mod local_node;
 mod logs;
 mod pending;
@@ -45,7 +48,6 @@ pub mod quotas;
 pub mod regions;
 mod save;
 mod secrets;
-pub mod signals;
 mod trust_findings;
 pub mod upgrade;
 pub mod usage;
@@ -57,6 +59,7 @@ pub use authorities::AuthorityCommand;
 pub use bench::BenchCommand;
 pub use checks::{Finding, Severity};
 pub use cluster_health::{Health, Verdict, fetch_status, judge, judge_from_here, outage};
+pub use command::{Command, LIST_KEYS};
 pub use diagnose::{DiagnoseArgs, findings};
 pub use file::FileCommand;
 pub use hsms::HsmCommand;
@@ -66,7 +69,6 @@ pub use principals::PrincipalCommand;
 pub use quotas::QuotaCommand;
 pub use regions::{RegionCommand, add as add_region, peer_bundle, status as regions_status};
 pub use secrets::SecretsCommand;
-pub use signals::on_stop_signal;
 pub use usage::UsageCommand;
 
 /// Shows a spinner while a call takes long.

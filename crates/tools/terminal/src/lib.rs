@@ -7,6 +7,8 @@
 //! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
+//! * `log.rs` and `signals.rs` are for commands that keep running. `config_file.rs` has the options that name a
+//!   node's configuration.
 
 // All output goes through `output.rs`, which reports write errors and escapes control characters.
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -19,6 +21,7 @@ mod failure;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod log;
 mod members;
 mod new_file;
 mod old_fields;
@@ -27,13 +30,16 @@ pub mod pem;
 mod progress;
 pub mod prompt;
 mod session;
+mod signals;
 
 pub use atomic_file::{AtomicFile, replace_file};
-pub use config_file::{ConfigFile, DEFAULT_CONFIG_FILE};
+pub use config_file::{ConfigFile, DEFAULT_CONFIG_FILE, Overrides};
 pub use connect::ConnectArgs;
 pub use csv::csv_field;
 pub use failure::{Exit, Failure};
+pub use log::{LogFormat, set_log_filter, start_log};
 pub use new_file::NewFile;
 pub use old_fields::OldFields;
 pub use progress::{progress, status_line, with_spinner};
 pub use session::{SessionArgs, has_option};
+pub use signals::{on_stop_signal, shutdown_signal};

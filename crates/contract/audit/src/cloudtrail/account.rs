@@ -103,7 +103,7 @@ pub(super) fn view(event: &Json, account: AccountId, reader: Reader) -> Json {
 
 /// Returns the account's event for a record that matches the filter. No criterion may match what
 /// the event hides, or a search would reveal it.
-pub(crate) fn event_for(account: AccountId, line: &str, filter: &Filter) -> Option<String> {
+pub fn event_for(account: AccountId, line: &str, filter: &Filter) -> Option<String> {
     let id = &account.to_string();
     if !line.contains(id) && !line.contains("\"affects\"") {
         return None;

@@ -1,5 +1,5 @@
 //! A node's record of its roots on disk. It is written in the same steps as in
-//! `crates/server/node/src/roots`: the new record replaces the old one, then the directory is
+//! `crates/server/node/src/roots.rs`: the new record replaces the old one, then the directory is
 //! synced. The process may crash between any two steps.
 
 use std::sync::{Arc, Weak};

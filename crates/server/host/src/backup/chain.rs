@@ -5,18 +5,18 @@ use std::io::{self, BufWriter, Seek, Write};
 use std::path::Path;
 
 use futures_util::{StreamExt, stream};
+use keyward_backup::catalog::{Snapshot, StoreCatalog};
+use keyward_backup::layout::StoredSnapshot;
+use keyward_backup::parts::StoredPart;
+use keyward_backup::store::{HiddenScan, Store, file_failure};
+use keyward_backup::{format_time, layout, parts, snapshots};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
-use keyward_object_store::{HiddenScan, Store, file_failure};
 use keyward_snapshot::Header;
 use keyward_terminal::output::errln;
 use keyward_terminal::{AtomicFile, Failure};
 
-use super::catalog::{Snapshot, StoreCatalog};
 use super::contents::nothing_in;
-use super::layout::{self, StoredSnapshot};
-use super::parts::{self, StoredPart};
-use super::{format_time, snapshots};
 
 /// How far the time of a snapshot may be ahead of this machine's clock.
 const CLOCK_SKEW_MAX_MS: i64 = 5 * 60_000;
@@ -163,10 +163,10 @@ impl<'a> Chain<'a> {
 async fn check_hidden(
     store: &Store,
     folder: &str,
-    is_needed: impl Fn(keyward_object_store::Object) -> bool,
+    is_needed: impl Fn(keyward_backup::store::Object) -> bool,
 ) -> Result<(), Failure> {
     let mut hidden = None;
-    let note = &mut |object: keyward_object_store::Object| {
+    let note = &mut |object: keyward_backup::store::Object| {
         if is_needed(object.clone()) {
             hidden = Some(object.name);
         }

@@ -5,18 +5,19 @@ use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use keyward_audit::SegmentCopy;
-use keyward_object_store::{Object, Store, file_failure};
+use keyward_backup::catalog::{StoreCatalog, Trust};
+use keyward_backup::layout::Trails;
+use keyward_backup::manifest::Manifest;
+use keyward_backup::store::{Object, Store, file_failure};
+use keyward_backup::{format_time, layout, parts};
 use keyward_terminal::output::{
     Format, errln, objects, outln, print_fields, print_json, print_list,
 };
 use keyward_terminal::{AtomicFile, ConnectArgs, Failure};
 use serde_json::{Value, json};
 
-use super::catalog::{StoreCatalog, Trust};
+use super::StoreArgs;
 use super::chain::{Chain, Choice};
-use super::layout::{self, Trails};
-use super::manifest::Manifest;
-use super::{StoreArgs, format_time, parts};
 
 /// The options of `keyward backup fetch`.
 #[derive(Args)]

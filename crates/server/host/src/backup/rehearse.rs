@@ -16,15 +16,13 @@ use std::time::Duration;
 
 use clap::{ArgGroup, Args};
 use futures_util::FutureExt;
-use keyward_commands::signals::on_stop_signal;
+use keyward_backup::store::S3Options;
 use keyward_env::{Env, RealEnv};
-use keyward_object_store::S3Options;
 use keyward_terminal::output::{Format, errln};
-use keyward_terminal::{ConnectArgs, Exit, Failure};
+use keyward_terminal::{ConnectArgs, Exit, Failure, on_stop_signal};
+use report::Report;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::oneshot;
-
-use report::Report;
 use work_directory::WorkDirectory;
 
 /// The options of `keyward backup rehearse`.
@@ -112,7 +110,7 @@ async fn run(
         .next("pass only its store as --from, or omit --name"));
     }
     for source in args.from.iter().filter(|it| it.contains("://")) {
-        super::open(connect, source, &args.s3)?;
+        keyward_backup::open(connect, source, &args.s3)?;
     }
     let allow_unlocked = restore::allows_unlocked(args)?;
     // The port stays taken until the node starts, so that another run does not choose it.

@@ -6,17 +6,17 @@ use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
 use clap::{Args, FromArgMatches};
+use keyward_backup::catalog::Snapshot;
+use keyward_backup::earlier;
+use keyward_backup::layout::SNAPSHOTS;
+use keyward_backup::store::{S3Options, Store, file_failure};
 use keyward_model::Timestamp;
-use keyward_node::{RestoreArgs, Restored, data_directory};
-use keyward_object_store::{S3Options, Store, file_failure};
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
-use super::catalog::Snapshot;
 use super::chain::{Chain, Choice, Gaps};
-use super::earlier;
-use super::layout::SNAPSHOTS;
 use super::sources::{self, StoreSource};
+use crate::snapshot::{RestoreArgs, Restored, data_directory};
 
 /// The options of `keyward backup restore`.
 #[derive(Args)]
@@ -120,7 +120,7 @@ impl Restore {
             } else if path.is_file() || data_directory(&path).join("state").is_dir() {
                 self.args.tombstones.push(path);
             } else if source.contains("://") || path.exists() {
-                self.stores.push(super::open(connect, source, s3)?);
+                self.stores.push(keyward_backup::open(connect, source, s3)?);
             } else {
                 return Err(Failure::new(format!("{source} does not exist")).next(
                     "pass --from a store, a snapshot file or a data directory, or mount its volume",
@@ -153,9 +153,9 @@ impl Restore {
             let made = location.is_empty().then(temporary).transpose()?;
             if let Some(made) = &made {
                 args.file = made.path().join("base");
-                keyward_node::snapshot_newest_directory(&args, &args.file).await?;
+                crate::snapshot::snapshot_newest_directory(&args, &args.file).await?;
             }
-            let restored = keyward_node::restore(connect, format, &args, None).await?;
+            let restored = crate::snapshot::restore(connect, format, &args, None).await?;
             return Ok(Outcome { restored, base: (args.header()?, location) });
         }
         let downloads = temporary()?;
@@ -181,7 +181,7 @@ impl Restore {
         contents
             .guesses
             .extend(guess.filter(|_| wanted.snapshot_name.is_none() && wanted.at.is_none()));
-        let restored = keyward_node::restore(connect, format, &args, Some(&contents)).await?;
+        let restored = crate::snapshot::restore(connect, format, &args, Some(&contents)).await?;
         Ok(Outcome { restored, base: (base, location) })
     }
 }

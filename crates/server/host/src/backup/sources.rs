@@ -5,19 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 use std::rc::Rc;
 
+use keyward_backup::catalog::{Snapshot, StoreCatalog, Trust};
+use keyward_backup::layout::TrailName;
+use keyward_backup::signed_heads::Witnesses;
+use keyward_backup::store::Store;
+use keyward_backup::{earlier, parts};
 use keyward_model::Timestamp;
-use keyward_node::{FetchedEnd, StoreContents, StoredEnd, StoredTrail, UnreadFile};
-use keyward_object_store::Store;
 use keyward_snapshot::Header;
 use keyward_state::{Place, Precedence, TrailEnd, sort_by_precedence};
 use keyward_terminal::Failure;
 
-use super::catalog::{Snapshot, StoreCatalog, Trust};
 use super::chain::{Chain, Choice, Gaps};
 use super::contents::{Contents, fetch_trail};
-use super::layout::TrailName;
-use super::signed_heads::Witnesses;
-use super::{earlier, parts};
+use crate::snapshot::{FetchedEnd, StoreContents, StoredEnd, StoredTrail, UnreadFile};
 
 /// A store that a restore reads.
 pub struct StoreSource {

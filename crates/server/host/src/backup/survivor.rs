@@ -4,13 +4,13 @@ use std::ffi::OsString;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_node::RecoverArgs;
-use keyward_object_store::{S3Options, file_failure};
+use keyward_backup::store::{S3Options, file_failure};
 use keyward_terminal::output::{Format, errln};
 use keyward_terminal::{ConnectArgs, Failure};
 
 use super::restore::{Restore, Wanted, parse_options};
 use super::sources::StoreSource;
+use crate::cluster::recover::RecoverArgs;
 
 /// The options of `keyward cluster recover`.
 #[derive(Args)]
@@ -31,7 +31,7 @@ pub struct RecoverWithStore {
 impl RecoverWithStore {
     pub async fn run(self, connect: &ConnectArgs, format: Format) -> Result<(), Failure> {
         let Some(lacked) = self.lacked(connect).await? else {
-            return keyward_node::recover(self.recover, format).await;
+            return crate::cluster::recover::recover(self.recover, format).await;
         };
         if format == Format::Table {
             errln!(
@@ -48,7 +48,8 @@ impl RecoverWithStore {
         let options =
             options.chain(self.recovery_key.iter().map(|it| ("--recovery-key", it.clone())));
         let args = parse_options(options.map(|(option, path)| (option, path.into())))?;
-        let stores = self.store.iter().map(|location| super::open(connect, location, &self.s3));
+        let stores =
+            self.store.iter().map(|location| keyward_backup::open(connect, location, &self.s3));
         let restore =
             Restore { args, stores: stores.collect::<Result<_, _>>()?, wanted: Wanted::default() };
         // This fails if the new name is that of a directory with files.
@@ -77,7 +78,8 @@ impl RecoverWithStore {
         let region_id = hex::encode(survivor.state().region_id());
         let mut lacked = None;
         for location in &self.store {
-            let source = StoreSource::read(super::open(connect, location, &self.s3)?).await?;
+            let source =
+                StoreSource::read(keyward_backup::open(connect, location, &self.s3)?).await?;
             source.check_region(&region_id)?;
             let (store, catalog) = source.with_catalog();
             let ends = catalog.ends(store, &region_id).await;

@@ -4,20 +4,21 @@ use std::collections::BTreeMap;
 
 use clap::Args;
 use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
+use keyward_backup::catalog::{Snapshot, Trust};
+use keyward_backup::layout::{TrailName, newest_trail};
+use keyward_backup::manifest::{Manifest, TrailRecord};
+use keyward_backup::signed_heads::Witnesses;
+use keyward_backup::store::{Object, Store, file_failure, is_archived};
+use keyward_backup::{format_time, parts, snapshots};
 use keyward_commands::audit::remote::RegionHeads;
-use keyward_object_store::{Object, Store, file_failure, is_archived};
 use keyward_snapshot::{Header, Trailer};
 use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure, pem};
 use serde_json::{Value, json};
 
-use super::catalog::{Snapshot, Trust};
+use super::StoreArgs;
 use super::chain::{Gaps, Joined, join};
 use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
-use super::layout::{TrailName, newest_trail};
-use super::manifest::{Manifest, TrailRecord};
-use super::signed_heads::Witnesses;
-use super::{StoreArgs, format_time, parts, snapshots};
 
 const SNAPSHOT_COLUMNS: [&str; 6] =
     ["Name", "Status", "Taken", "SignedBy", "RecoveryKey", "Reached"];
@@ -198,8 +199,9 @@ impl Authorities<'_> {
         trailer: &Trailer,
         is_newest: bool,
     ) -> Result<&'static str, Failure> {
-        let has_signed =
-            |authority: &Vec<u8>| keyward_node::verify_signer(header, trailer, authority).is_ok();
+        let has_signed = |authority: &Vec<u8>| {
+            crate::snapshot::verify_signer(header, trailer, authority).is_ok()
+        };
         let listed = self.manifest.iter().flat_map(|manifest| &manifest.authorities);
         match &self.pinned {
             Some(pinned) if pinned.iter().any(has_signed) => Ok("--ca"),

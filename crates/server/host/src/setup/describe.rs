@@ -4,6 +4,7 @@ use std::net::IpAddr;
 use std::path::Path;
 
 use keyward_client::host_and_port;
+use keyward_commands::certificates::current_authority;
 use keyward_commands::cluster_health::fetch_status;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_fields, print_json};
@@ -15,7 +16,6 @@ use super::description::Description;
 use super::directory::{CA, DESCRIPTION, write_private};
 use super::members::{self, Member};
 use super::settings;
-use crate::certificates::current_authority;
 
 /// Returns the first item of a list in a member's settings.
 fn first<'a>(member: &'a Member, name: &str) -> Option<&'a str> {

@@ -3,10 +3,10 @@
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
+use keyward_backup::store::file_failure;
 use keyward_client::{Client, host_and_port};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
-use keyward_object_store::file_failure;
 use keyward_terminal::{AtomicFile, ConnectArgs, Failure, pem};
 
 use super::description::{Description, FRONT};

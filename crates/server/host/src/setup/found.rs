@@ -6,7 +6,6 @@ use std::time::Duration;
 use keyward_client::Client;
 use keyward_commands::cluster_health::fetch_status;
 use keyward_env::{Env, RealEnv};
-use keyward_node::{ClaimArgs, quoted, release};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, with_spinner};
@@ -16,6 +15,8 @@ use super::description::FRONT;
 use super::directory::{CA, Directory, write_private};
 use super::kit::SECRET;
 use super::{job, kits};
+use crate::cluster::claim::{ClaimArgs, quoted};
+use crate::cluster::release::release;
 
 const VOTERS_PATIENCE: Duration = Duration::from_secs(120);
 const HOW_TO_RESTORE: &str = "if all its nodes are lost, restore it: see \"All nodes are lost\" in docs/operate/emergencies.md";

@@ -5,9 +5,8 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
+use keyward_backup::store::file_failure;
 use keyward_env::{Env, RealEnv};
-use keyward_node::RestoreArgs;
-use keyward_object_store::file_failure;
 use keyward_terminal::output::{Format, errln, objects, outln, print_json, print_list};
 use keyward_terminal::{DEFAULT_CONFIG_FILE, Failure};
 use serde_json::json;
@@ -17,6 +16,7 @@ use super::description::FRONT;
 use super::kit::{INVITATION, Kit};
 use super::plan::Plan;
 use super::{front, node};
+use crate::snapshot::RestoreArgs;
 
 /// How long the command waits for an invited node. The node itself keeps trying.
 const JOIN_PATIENCE: Duration = Duration::from_secs(120);

@@ -3,10 +3,10 @@
 use std::collections::BTreeMap;
 
 use clap::{Args, Command};
+use keyward_backup::run::RunArgs;
 use toml::{Table, Value};
 
 use super::description::Wrong;
-use crate::backup::run::RunArgs;
 
 const PREFIX: &str = "KEYWARD_BACKUP_";
 /// Where the job's unit expects its files.

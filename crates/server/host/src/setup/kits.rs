@@ -5,9 +5,10 @@ use std::path::PathBuf;
 use clap::Args;
 use keyward_authority::{signing_request, signing_request_for};
 use keyward_client::Client;
+use keyward_commands::certificates::{current_authority, follow_authority};
 use keyward_commands::cluster_health::fetch_status;
 use keyward_input::{Input, Kind};
-use keyward_node::{new_invitation, prepare_files};
+use keyward_node::setup::invitation::new_invitation;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_list};
 use keyward_terminal::{ConnectArgs, Failure, pem};
@@ -18,7 +19,7 @@ use super::directory::{CA, DESCRIPTION, Directory, JOB_CERTIFICATE, write_privat
 use super::kit::{INVITATION, Kit};
 use super::members;
 use crate::ca_file::AFTER_REMOVAL;
-use crate::certificates::{current_authority, follow_authority};
+use crate::cluster::prepare::prepare_files;
 
 const INVITATION_SECONDS: u32 = 3600;
 

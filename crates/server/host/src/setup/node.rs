@@ -2,7 +2,9 @@
 
 use std::path::Path;
 
-use keyward_node::{Config, Overrides, RootSpec, check_invitation};
+use keyward_node::setup::invitation::check_invitation;
+use keyward_node::{Config, Overrides};
+use keyward_roots::RootSpec;
 use keyward_terminal::{DEFAULT_CONFIG_FILE, Failure};
 
 use super::kit::{FOUNDING_FILES, INVITATION, Kit, SECRET};

@@ -5,8 +5,8 @@ use std::os::unix::fs::{PermissionsExt, fchown, lchown};
 use std::path::{Path, PathBuf};
 
 use keyward_authority::fingerprint;
+use keyward_backup::store::file_failure;
 use keyward_input::{Bytes, Input, Kind};
-use keyward_object_store::file_failure;
 use keyward_terminal::{AtomicFile, Failure};
 
 use super::systemd;

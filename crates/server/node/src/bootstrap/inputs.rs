@@ -65,8 +65,11 @@ pub fn public_key(file: &Path) -> Result<Key, Failure> {
 
 /// The public keys that a founding registers.
 pub struct FirstKeys {
+    /// The key of the first operator.
     pub operator: Key,
+    /// The key of the backup job.
     pub backup: Option<Key>,
+    /// The public part of the recovery key.
     pub recovery: Option<Vec<u8>>,
 }
 

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 /// How long a request may take, with its name lookup and its connection.
 const TIMEOUT: Duration = Duration::from_secs(8);
 
+/// What the holder of the bootstrap secret may ask a node.
 #[derive(Serialize, Deserialize)]
 pub enum Request {
     /// An empty node asks a peer.
@@ -22,12 +23,16 @@ pub enum Request {
     Found,
 }
 
+/// What the node responds.
 #[derive(Serialize, Deserialize)]
 pub enum Response {
+    /// The answer to a peer's question.
     Answer(Answer),
+    /// The certificate that was claimed.
     Claimed(ClaimedCertificate),
     /// The node cannot answer yet, for this reason.
     Later(String),
+    /// The node refuses the request, for this reason.
     Rejected(String),
     /// The node no longer waits for the operator.
     Released,

@@ -2,13 +2,11 @@
 
 use std::ffi::OsString;
 use std::fmt;
-use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 
-use clap::{Args, ValueEnum};
 use keyward_input::{Input, InputError, Kind};
-pub use keyward_terminal::ConfigFile;
 use keyward_terminal::DEFAULT_CONFIG_FILE;
+pub use keyward_terminal::{ConfigFile, Overrides};
 use serde::Deserialize;
 use toml::de::DeTable;
 
@@ -46,49 +44,6 @@ impl From<Invalid> for ConfigError {
     }
 }
 
-/// Flags and environment variables that override the configuration file.
-#[derive(Clone, Debug, Default, Args)]
-pub struct Overrides {
-    /// Address on which the gRPC server listens; overrides node.listen
-    #[arg(long, env = "KEYWARD_LISTEN", value_name = "ADDRESS:PORT")]
-    pub listen: Option<SocketAddr>,
-    /// Address at which other nodes reach this node; overrides node.advertise
-    #[arg(long, env = "KEYWARD_ADVERTISE", value_name = "HOST:PORT")]
-    pub advertise: Option<String>,
-    /// Data directory; overrides node.data
-    #[arg(long, env = "KEYWARD_DATA", value_name = "DIR")]
-    pub data: Option<PathBuf>,
-    /// Address that serves /livez, /readyz and /metrics; overrides observe.listen
-    #[arg(long, env = "KEYWARD_OBSERVE", value_name = "ADDRESS:PORT")]
-    pub observe: Option<SocketAddr>,
-    /// Log filter, such as `info` or `warn,keyward_raft=debug`; overrides observe.log
-    #[arg(long, env = "KEYWARD_LOG", value_name = "FILTER")]
-    pub log: Option<String>,
-    /// Format of log lines; overrides observe.log_format
-    #[arg(long, env = "KEYWARD_LOG_FORMAT", value_enum)]
-    pub log_format: Option<LogFormat>,
-}
-
-impl Overrides {
-    fn settings(&self) -> impl Iterator<Item = Variable> {
-        let Self { listen, advertise, data, observe, log, log_format } = self.clone();
-        let format = log_format.and_then(|format| format.to_possible_value());
-        let flags = [
-            ("listen", "node", "listen", listen.map(|address| address.to_string())),
-            ("advertise", "node", "advertise", advertise),
-            ("data", "node", "data", data.map(|path| path.display().to_string())),
-            ("observe", "observe", "listen", observe.map(|address| address.to_string())),
-            ("log", "observe", "log", log),
-            ("log_format", "observe", "log_format", format.map(|one| one.get_name().to_owned())),
-        ];
-        flags.into_iter().filter_map(|(flag, section, key, value)| {
-            let variable = variables::name_of(None, flag);
-            let name = format!("--{} or {variable}", flag.replace('_', "-"));
-            Some(Variable { name, section: Some(section), key: key.to_owned(), value: value? })
-        })
-    }
-}
-
 /// Returns whether the variables can stand for a missing file. Each node needs `node.region`.
 fn replaces_file(path: &Path, variables: &[Variable]) -> bool {
     path == Path::new(DEFAULT_CONFIG_FILE)
@@ -112,6 +67,24 @@ fn advice(document: &DeTable<'_>, why: &str) -> Option<String> {
     })
 }
 
+fn settings_of(overrides: &Overrides) -> impl Iterator<Item = Variable> {
+    let Overrides { listen, advertise, data, observe, log, log_format } = overrides.clone();
+    let format = log_format.map(|it| if it == LogFormat::Json { "json" } else { "text" });
+    let flags = [
+        ("listen", "node", "listen", listen.map(|address| address.to_string())),
+        ("advertise", "node", "advertise", advertise),
+        ("data", "node", "data", data.map(|path| path.display().to_string())),
+        ("observe", "observe", "listen", observe.map(|address| address.to_string())),
+        ("log", "observe", "log", log),
+        ("log_format", "observe", "log_format", format.map(str::to_owned)),
+    ];
+    flags.into_iter().filter_map(|(flag, section, key, value)| {
+        let variable = variables::name_of(None, flag);
+        let name = format!("--{} or {variable}", flag.replace('_', "-"));
+        Some(Variable { name, section: Some(section), key: key.to_owned(), value: value? })
+    })
+}
+
 impl Config {
     /// Reads a file, and applies the variables and then the overrides. Relative paths are relative
     /// to the file's directory, or without a file to the working directory.
@@ -127,7 +100,7 @@ impl Config {
     }
 
     /// Returns what [`Self::load`] will, once the file has this text.
-    pub(crate) fn load_unwritten(path: &Path, text: &str) -> Result<Self, ConfigError> {
+    pub fn load_unwritten(path: &Path, text: &str) -> Result<Self, ConfigError> {
         Self::load_with(path, Some(text), &Overrides::default(), std::env::vars_os().collect())
     }
 
@@ -181,7 +154,7 @@ impl Config {
             environment.iter().find(|(name, data)| name == "KEYWARD_DATA" && !data.is_empty());
         let data = overrides.data.clone().or_else(|| Some(data?.1.clone().into()));
         let mut variables = variables::select(environment)?;
-        variables.extend(overrides.settings());
+        variables.extend(settings_of(overrides));
         // The stored path must stay valid if the working directory changes.
         let absolute = std::path::absolute(path).map_err(|e| in_file(e.to_string()))?;
         let file = match unwritten {

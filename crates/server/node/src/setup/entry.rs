@@ -25,6 +25,7 @@ const QUIET_TIME: Duration = Duration::from_secs(15);
 /// What a node needs to enter the Region.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Entry {
+    /// What the Region has issued for this node.
     pub admission: Admission,
     /// The private key of the invitation's certificate.
     pub invitation_key: PrivateKey,

@@ -68,6 +68,7 @@ fn encode(invited: &v1::InviteResponse) -> zeroize::Zeroizing<String> {
     INVITATION.encode(&zeroize::Zeroizing::new(invited.encode_to_vec()))
 }
 
+/// Reads an invitation from its token.
 pub fn decode(input: &Input) -> Result<v1::InviteResponse, Failure> {
     let decoded = INVITATION.decode(input).and_then(|message| {
         v1::InviteResponse::decode(&message[..])

@@ -6,12 +6,13 @@ use std::path::Path;
 
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{ArenaConfig, Hsm, HsmConfig};
+use keyward_roots::{PassphraseOptions, RootSpec};
 use keyward_terminal::{AtomicFile, Failure};
 
 use super::create_directory;
 use super::record::Record;
 use crate::config::Config;
-use crate::roots::{self, PassphraseOptions, RootSpec};
+use crate::roots;
 
 /// Fails if the data directory holds anything but the record of a node that has not started yet.
 pub fn check_empty(config: &Config) -> Result<(), Failure> {

@@ -18,7 +18,7 @@ use zeroize::{Zeroize, Zeroizing};
 
 use super::entry::Entry;
 use crate::config::Config;
-use crate::snapshot::file_rollback::FileRollback;
+use crate::file_rollback::FileRollback;
 
 const FILE: &str = "bootstrap.json";
 
@@ -37,6 +37,7 @@ impl Drop for PrivateKey {
 pub struct Record {
     #[serde(skip)]
     path: PathBuf,
+    /// How far the node has come.
     pub standing: Standing,
     /// The node's key. Empty once the node has entered.
     pub key: PrivateKey,
@@ -60,6 +61,7 @@ fn damaged(path: &Path) -> Failure {
 }
 
 impl Record {
+    /// Returns where a node's record is kept.
     pub fn path(config: &Config) -> PathBuf {
         config.node.data.join(FILE)
     }
@@ -78,6 +80,7 @@ impl Record {
         })
     }
 
+    /// Reads a node's record, if it has one.
     pub fn load(config: &Config) -> Result<Option<Self>, Failure> {
         let path = Self::path(config);
         let bytes = match fs::read(&path) {
@@ -98,6 +101,7 @@ impl Record {
         (!keys.is_empty()).then(|| codec::decode(keys)).transpose().map_err(|_| damaged(&self.path))
     }
 
+    /// Returns whether the node belongs to a Region.
     pub fn is_member(&self) -> bool {
         matches!(self.standing, Standing::Member(_))
     }
@@ -108,14 +112,17 @@ impl Record {
         matches!(self.standing, Standing::Empty | Standing::Promised(_) | Standing::Late { .. })
     }
 
+    /// Returns a signing request for the node's key.
     pub fn signing_request(&self) -> Result<Vec<u8>, Failure> {
         signing_request_for(&self.key.0).map_err(Failure::from_error)
     }
 
+    /// Returns the public part of the node's key.
     pub fn public_key(&self) -> Result<Key, Failure> {
         requested_key(&self.signing_request()?).map_err(Failure::from_error)
     }
 
+    /// Replaces the record on the disk.
     pub fn write(&self) -> Result<(), Failure> {
         let mut text = Zeroizing::new(Vec::with_capacity(64 * 1024));
         serde_json::to_writer(&mut *text, self).map_err(Failure::from_error)?;

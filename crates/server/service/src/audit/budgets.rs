@@ -7,9 +7,9 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use arc_swap::ArcSwap;
-use keyward_audit::BUDGET_REFILL_TIME;
 use keyward_env::LogLimit;
 use keyward_model::{AccountId, ErrorCode, KmsError};
+use keyward_trail::BUDGET_REFILL_TIME;
 
 /// An account whose budget has been full for this long can be forgotten.
 const IDLE_TIME: Duration = Duration::from_secs(10);

@@ -155,7 +155,8 @@ impl Recipient {
             hsm.has_domain_key(key.sealed.id) || active.is_none_or(|active| !key.is_pending(active))
         });
         let ids: Vec<_> = needed.map(|key| key.sealed.id).collect();
-        let sealed = hsm.export(rows, Export::Recovery(&ids))?;
+        let sealed =
+            hsm.export(rows, Export::Recovery(&ids)).map_err(|it| SnapshotError::Hsm(it.into()))?;
         (self.record)(ids.len());
         Ok(Recovery {
             fingerprint: hex::encode(fingerprint(&self.public_key)),

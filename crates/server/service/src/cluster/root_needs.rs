@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use keyward_hsm::RootKind;
 use keyward_model::NodeId;
+use keyward_model::root_needs::NEEDS_MAX;
 use keyward_raft::NodeEnv;
 use parking_lot::Mutex;
 
@@ -17,23 +18,9 @@ use super::roots::LIST_TIMEOUT;
 use crate::messages::roots::{RootCommand, RootInfo, RootResponse};
 use crate::messages::{AppRequest, AppResponse};
 
-/// The header in which a root asks, and a Region tells, which Regions that Region needs. It lists
-/// them as `NAME/ID`, with commas between them.
-pub const NEEDS_HEADER: &str = "keyward-needs";
-/// The most Regions that the header lists.
-const NEEDS_MAX: usize = 32;
-
 /// The Regions without which each node can open none of its roots, as it has last reported.
 #[derive(Default)]
 pub(super) struct RootNeeds(Mutex<BTreeMap<NodeId, BTreeSet<String>>>);
-
-/// Returns the well-formed entries of a [`NEEDS_HEADER`].
-#[must_use]
-pub fn parse_needs(header: &str) -> Vec<String> {
-    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || b"-/".contains(&byte);
-    let is_entry = |entry: &&str| (1..=100).contains(&entry.len()) && entry.bytes().all(is_allowed);
-    header.split(',').map(str::trim).filter(is_entry).take(NEEDS_MAX).map(Into::into).collect()
-}
 
 /// One root is enough for a node, so it needs only what all of its working roots need. If none
 /// works, it needs what any of them needs.
@@ -120,6 +107,8 @@ impl<E: NodeEnv> Cluster<E> {
 
 #[cfg(test)]
 mod tests {
+    use keyward_model::root_needs::parse_needs;
+
     use super::*;
 
     fn set(header: &str) -> BTreeSet<String> {

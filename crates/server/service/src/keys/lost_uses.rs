@@ -8,10 +8,11 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_api::Operation;
-use keyward_audit::{Filter, Order, Trail};
+use keyward_audit::{Filter, Order};
 use keyward_model::{KeyId, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{KeyUse, State};
+use keyward_trail::Trail;
 use serde::Deserialize;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;

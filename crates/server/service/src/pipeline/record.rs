@@ -9,10 +9,11 @@ use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
-use keyward_audit::{AppendFuture, AuditError, EventSource, Pair, Record, Trail, UserIdentity};
+use keyward_audit::{EventSource, Pair, Record, UserIdentity};
 use keyward_model::KmsError;
 use keyward_raft::NodeEnv;
 use keyward_state::{Asked, Author, State};
+use keyward_trail::{AppendFuture, AuditError, Trail};
 
 use super::Kind;
 use crate::access::authenticate::{Identity, authenticate};

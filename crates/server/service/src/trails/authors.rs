@@ -3,9 +3,10 @@
 
 use std::collections::VecDeque;
 
-use keyward_audit::{Record, Trail, Value};
+use keyward_audit::{Record, Value};
 use keyward_raft::NodeEnv;
 use keyward_state::AuthoredChange;
+use keyward_trail::Trail;
 
 use super::Trails;
 

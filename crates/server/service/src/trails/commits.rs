@@ -5,12 +5,11 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_audit::{
-    ChainHash, ChainHead, Filter, ReadError, Trail, TrailCheckpoint, Value, event_time,
-};
+use keyward_audit::{ChainHash, ChainHead, Filter, ReadError, Value, event_time};
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{AuditChain, AuditCommit, AuditHead, Command, RegionVersion};
+use keyward_trail::{Trail, TrailCheckpoint};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 

@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use keyward_audit::{CommittedHeads, Filter, ReadError, RecordPage, Trail, Verification};
+use keyward_audit::{CommittedHeads, Filter, ReadError, Verification};
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{RegionVersion, State};
+use keyward_trail::{RecordPage, Trail};
 
 use super::Trails;
 use super::commits::chain_head;

@@ -8,7 +8,8 @@ mod no_peers;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_audit::{RealFiles, Trail, TrailConfig};
+use fixed_roots::FixedRootStore;
+use keyward_audit::RealFiles;
 use keyward_authority::{Authority, Issuer};
 use keyward_env::{Env, OsEntropy, RealEnv};
 use keyward_hsm::{ARENA_BYTES_MIN, ArenaConfig, Hsm, HsmConfig, MemoryRoot, RootProvider};
@@ -17,8 +18,7 @@ use keyward_quota::{Covers, Limit, Quota, QuotaName, Scope, Window};
 use keyward_raft::{Node, NodeConfig};
 use keyward_service::{Audit, Caller, InitializationRequest, Kms};
 use keyward_state::{MemStore, Purpose, RegionVersion, Timers};
-
-use fixed_roots::FixedRootStore;
+use keyward_trail::{Trail, TrailConfig};
 use no_peers::NoPeers;
 
 const REGION: &str = "eu-west-1";

@@ -57,7 +57,10 @@ impl Region {
     fn read(&self, file: &[u8]) -> Result<String, SnapshotError> {
         let mut reader = Reader::open(file)?;
         reader.open_parts(&self.hsm)?;
-        let opener = self.hsm.open_file_key(&reader.header().file_key()?)?;
+        let opener = self
+            .hsm
+            .open_file_key(&reader.header().file_key()?)
+            .map_err(|error| SnapshotError::Hsm(error.into()))?;
         let mut shown = reader.header().applied.to_string();
         let read = reader.rows::<SnapshotError>(opener, &mut |table, key, value| {
             shown += &format!(" {}/{}={}", table.name(), key.escape_ascii(), value.escape_ascii());

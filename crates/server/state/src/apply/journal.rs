@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{ErrorCode, KmsError, RegionVersion, Timestamp};
 
 use crate::backups::journal::{BackupCommand, Journal, JournalEntry};
@@ -9,7 +10,6 @@ use crate::cluster::recovery_key::RecoveryKey;
 use crate::cluster::rows::RegionFacts;
 use crate::command::Command;
 use crate::command::envelope::Envelope;
-use crate::ids::HistoryId;
 use crate::outcome::{DONE, Outcome, Reply};
 use crate::records::authors::AuthoredChange;
 use crate::state::State;

@@ -2,11 +2,10 @@
 
 use std::sync::Arc;
 
+use keyward_model::lineage::JournalPosition;
 use keyward_model::{KeyId, KeyMaterialId, RegionVersion, Timestamp};
 
-use super::journal::{
-    Confirmation, ENTRIES_KEPT, Journal, JournalEntry, JournalPosition, WaitingMaterial,
-};
+use super::journal::{Confirmation, ENTRIES_KEPT, Journal, JournalEntry, WaitingMaterial};
 use crate::backups::BackupsPart;
 use crate::backups::journal::{JournalTable, WaitingMaterialsTable};
 use crate::tx::Tx;

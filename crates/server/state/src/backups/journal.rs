@@ -6,6 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use keyward_model::lineage::JournalPosition;
 use keyward_model::{KeyId, KeyMaterialId, Timestamp};
 use serde::{Deserialize, Serialize};
 
@@ -21,17 +22,6 @@ use crate::tables::{Schema, big_endian, encoded, meta_row, table};
 
 /// The number of entries that are kept. A job that is further behind takes a snapshot.
 pub(super) const ENTRIES_KEPT: u64 = 16_384;
-
-/// A place in the journal.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct JournalPosition {
-    /// The number of changes so far.
-    #[serde(with = "codec::Requires::<11>")]
-    pub number: u64,
-    /// Follows from the random ids of these changes. A Region that has started from old disks uses a
-    /// number again, but with another mark.
-    pub mark: u64,
-}
 
 /// How many changes or materials there have been, and how many of them are in a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]

@@ -8,13 +8,12 @@
 use std::io;
 use std::sync::Arc;
 
+use keyward_model::lineage::{HistoryId, Place, Precedence};
 use keyward_model::{NodeId, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::journal::JournalPosition;
 use crate::backups::BackupsPart;
 use crate::codec;
-use crate::ids::HistoryId;
 use crate::store::StoreSnapshot;
 use crate::tables::{Schema, meta_row};
 use crate::tx::Tx;
@@ -25,52 +24,6 @@ const STRETCHES_MAX: usize = 1024;
 /// How many ends of audit trails a lineage keeps.
 const TRAIL_ENDS_MAX: usize = 256;
 
-/// Where a state stands.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Place {
-    /// Its history.
-    pub history: HistoryId,
-    /// Its last change.
-    pub position: JournalPosition,
-    /// The stretch of that change. Absent before Region version 18.
-    pub stretch: Option<u64>,
-}
-
-impl Place {
-    /// Returns the text by which an audit record names the place. `None` before Region version 18.
-    #[must_use]
-    pub fn label(&self) -> Option<String> {
-        let (history, number) = (hex::encode(self.history), self.position.number);
-        Some(format!("{history}/{:x}/{number}", self.stretch?))
-    }
-
-    /// Reads a [`Self::label`], which has no mark.
-    #[must_use]
-    pub fn from_label(label: &str) -> Option<Self> {
-        let (history, rest) = label.split_once('/')?;
-        let (stretch, number) = rest.split_once('/')?;
-        Some(Self {
-            history: hex::decode(history).ok()?.try_into().ok()?,
-            position: JournalPosition { number: number.parse().ok()?, mark: 0 },
-            stretch: Some(u64::from_str_radix(stretch, 16).ok()?),
-        })
-    }
-}
-
-/// Orders states without a clock. None comes before one that it has followed from or merged. Of siblings with
-/// the same rank, the one with more changes comes last.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Precedence {
-    /// The rank of the state's history.
-    pub rank: u64,
-    /// The number of its last change.
-    pub number: u64,
-    /// Its history.
-    pub history: HistoryId,
-    /// The stretch of its last change.
-    pub stretch: u64,
-}
-
 /// As much of a stretch as a state has.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Stretch {
@@ -78,7 +31,7 @@ struct Stretch {
     id: u64,
     /// The number of the last change.
     last: u64,
-    /// Its stamp.
+    /// The stamp of that change.
     until: Timestamp,
 }
 
@@ -94,9 +47,9 @@ impl Stretch {
 pub struct TrailEnd {
     /// The node that has written it.
     pub node: NodeId,
-    /// Its sequence number.
+    /// The sequence number of the record.
     pub sequence: u64,
-    /// Its chain hash.
+    /// The chain hash of the record.
     pub hash: [u8; 32],
 }
 

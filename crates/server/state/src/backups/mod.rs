@@ -16,10 +16,14 @@ use self::journal::WaitingMaterial;
 use crate::invariants::Found;
 use crate::tables::{Declaration, Schema};
 
-pub use self::journal::{
-    Backlog, BackupCommand, ChangedRows, Confirmation, Journal, JournalPosition, Lookup,
-};
-pub use self::lineage::{Place, Precedence, StateLineage, TrailEnd};
+pub use self::journal::Backlog;
+pub use self::journal::BackupCommand;
+pub use self::journal::ChangedRows;
+pub use self::journal::Confirmation;
+pub use self::journal::Journal;
+pub use self::journal::Lookup;
+pub use self::lineage::StateLineage;
+pub use self::lineage::TrailEnd;
 pub use self::reports::{BackupRecord, InBackups, Retention};
 pub use self::stores::StoreRecord;
 

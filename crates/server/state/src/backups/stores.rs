@@ -5,13 +5,11 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use keyward_model::PrincipalArn;
+use keyward_model::lineage::{HistoryId, JournalPosition, Place};
 use serde::{Deserialize, Serialize};
 
-use super::journal::JournalPosition;
-use super::lineage::Place;
 use crate::backups::BackupsPart;
 use crate::codec;
-use crate::ids::HistoryId;
 use crate::tables::meta_row;
 use crate::tx::Tx;
 

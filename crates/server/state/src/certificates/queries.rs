@@ -3,12 +3,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
+
 use super::rows::OutsideAuthority;
 use crate::certificates::CertificatesPart;
 use crate::identities::ancestor::Credential;
 use crate::identities::rows::DisableCount;
 use crate::identities::session::PrincipalRef;
-use crate::ids::{Fingerprint, HistoryId};
+use crate::ids::Fingerprint;
 
 fn total(counts: &BTreeMap<HistoryId, DisableCount>) -> u64 {
     counts.values().map(|count| count.total).fold(0, u64::saturating_add)

@@ -3,13 +3,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
 use crate::identities::holders::Holders;
 use crate::identities::rows::{DisableCount, is_disabled};
-use crate::ids::{Fingerprint, HistoryId, HomeId};
+use crate::ids::{Fingerprint, HomeId};
 use crate::tables::{encoded, meta_row, table};
 
 /// A certificate authority outside of Keyward, whose certificates principals may present. It

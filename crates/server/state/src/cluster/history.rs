@@ -3,11 +3,11 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{KeyId, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::ClusterPart;
-use crate::ids::HistoryId;
 use crate::tables::meta_row;
 
 /// Why a Region has begun a new history.

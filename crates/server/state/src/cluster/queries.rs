@@ -1,11 +1,12 @@
 //! Queries of the Region, its nodes and their roots.
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{DomainKeyId, ErrorCode, KmsError, NodeId, Region};
 use keyward_sealed::{RootId, SealedToken};
 
 use super::rows::Root;
 use crate::cluster::ClusterPart;
-use crate::ids::{HistoryId, HomeId};
+use crate::ids::HomeId;
 
 impl ClusterPart {
     /// Returns the id of this Region.

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
@@ -10,7 +11,6 @@ use serde::{Deserialize, Serialize};
 use super::rows::{AccessKey, DisableCount, is_disabled};
 use super::session::{Session, SessionKind};
 use super::signing_keys::SigningScopes;
-use crate::ids::HistoryId;
 
 /// The replication state of an access key that is valid in linked Regions too.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,7 +11,7 @@ use crate::ids::Fingerprint;
 pub struct Ancestor {
     /// The principal.
     pub principal: PrincipalRef,
-    /// Its credential.
+    /// The credential with which this ancestor has called.
     pub credential: Credential,
     /// The value of [`crate::CertificatesPart::disablings_of`] at that time. A higher one ends the session.
     pub disablings: u64,

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
@@ -11,7 +12,7 @@ use super::access_key::AccessKeyReplication;
 use super::holders::Holders;
 use super::session::Session;
 use super::signing_keys::SigningScopes;
-use crate::ids::{HistoryId, HomeId};
+use crate::ids::HomeId;
 use crate::tables::{encoded, raw, table};
 
 /// What an operator has created a principal as. `administrator` and `user` stand for built-in

@@ -3,10 +3,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{Region, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use crate::ids::{HistoryId, HomeId};
+use crate::ids::HomeId;
 use crate::links::LinksPart;
 use crate::outcome::{DONE, Outcome};
 use crate::tables::meta_row;

@@ -2,12 +2,13 @@
 
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{KeyId, PrincipalArn, RegionVersion};
 use serde::{Deserialize, Serialize};
 
 use super::LinksPart;
 use super::rows::Cursor;
-use crate::ids::{Fingerprint, HistoryId};
+use crate::ids::Fingerprint;
 use crate::outcome::{DONE, Outcome};
 use crate::tables::meta_row;
 use crate::tx::Tx;

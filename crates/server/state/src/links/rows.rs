@@ -4,11 +4,11 @@ use std::fmt;
 use std::str::FromStr;
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{KmsError, Region, RegionVersion, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::trust::LinkTrust;
-use crate::ids::HistoryId;
 use crate::tables::{meta_row, table};
 
 /// Another Region that an operator linked with this one.

@@ -4,6 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{PrincipalArn, Region, RegionVersion};
 
 use super::home_rows::{HomeRow, undo_lost_lifts};
@@ -11,7 +12,7 @@ use crate::certificates::rows::OutsideAuthority;
 use crate::identities::document::Document;
 use crate::identities::entity::Entity;
 use crate::identities::rows::{AccessKey, ForeignPrincipal, Principal};
-use crate::ids::{HistoryId, HomeId};
+use crate::ids::HomeId;
 use crate::links::conflicts::{ConflictKind, Conflicts};
 use crate::outcome::{DONE, Outcome};
 use crate::replication::ReplicationPart;

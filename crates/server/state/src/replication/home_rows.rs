@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{EntityKind, PrincipalArn, RegionVersion};
 use serde::{Deserialize, Serialize};
 
@@ -13,7 +14,7 @@ use crate::identities::access_key::AccessKeyView;
 use crate::identities::built_in::policies_of_kinds;
 use crate::identities::entity::Entity;
 use crate::identities::rows::{DisableCount, ForeignPrincipal, Principal};
-use crate::ids::{Fingerprint, HistoryId, HomeId};
+use crate::ids::{Fingerprint, HomeId};
 use crate::links::rows::PeerRegion;
 use crate::replication::ReplicationPart;
 

@@ -2,25 +2,10 @@
 //! from the parent of their history, and from the runs of their feed. A wrong guess loses no key material.
 
 use keyward_model::Timestamp;
+use keyward_model::lineage::HistoryId;
 
-use crate::backups::lineage::Precedence;
-use crate::ids::HistoryId;
 use crate::links::rows::Cursor;
 use crate::state::State;
-
-/// Sorts states or histories, oldest first. `of` returns the precedence and the time of each. The time only
-/// gives a place to what has no precedence.
-pub fn sort_by_precedence<T, Time: Copy + Ord>(
-    all: &mut [T],
-    of: impl Fn(&T) -> (Option<Precedence>, Time),
-) {
-    let keys: Vec<_> = all.iter().map(&of).collect();
-    all.sort_by_cached_key(|one| {
-        let (own, time) = of(one);
-        let of_earlier = || keys.iter().filter(|it| it.1 < time).filter_map(|it| it.0).max();
-        (own.or_else(of_earlier), own.is_none(), time)
-    });
-}
 
 /// Returns the histories that a state is known to have followed, each with the stamp that it has reached.
 fn ends(state: &State) -> impl Iterator<Item = (HistoryId, Timestamp)> {

@@ -25,6 +25,7 @@ mod timeline;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::{HistoryId, JournalPosition};
 use keyward_model::{
     CustomKeyStoreId, DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, NodeId,
     PrincipalArn, Timestamp,
@@ -34,11 +35,9 @@ use keyward_sealed::{RootCopy, RootId, SealedToken};
 use self::rehearsal::RehearsalAuthority;
 use self::revocations::EndedAccess;
 use self::timeline::Timeline;
-use crate::backups::journal::JournalPosition;
 use crate::backups::lineage::TrailEnd;
 use crate::cluster::history::{HistoryCause, HistoryStart};
 use crate::cluster::rows::{DomainKey, Root};
-use crate::ids::HistoryId;
 use crate::keys::rows::{Key, Tombstone};
 use crate::state::State;
 use crate::store::Batch;

@@ -9,6 +9,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{
     AccountId, EntityKind, KeyId, KmsError, PrincipalArn, RegionVersion, Timestamp,
 };
@@ -19,7 +20,7 @@ use crate::certificates::rows::OutsideAuthority;
 use crate::identities::apply::principals::disable;
 use crate::identities::break_glass::{BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening};
 use crate::identities::rows::{AccessKey, DisableCount, ForeignPrincipal, Principal};
-use crate::ids::{Fingerprint, HistoryId};
+use crate::ids::Fingerprint;
 use crate::keys::grants::GrantId;
 use crate::secrets::replacement::SecretReplacement;
 use crate::state::State;

@@ -4,14 +4,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::sync::Arc;
 
+use keyward_model::lineage::{JournalPosition, Place};
 use keyward_model::{CustomKeyStoreId, KeyId, KeyMaterialId, Timestamp};
 use keyward_sealed::SealedToken;
 
 use super::RestorePlan;
 use super::timeline::{continues, sort};
 use crate::apply::apply;
-use crate::backups::journal::{JournalEntry, JournalPosition};
-use crate::backups::lineage::Place;
+use crate::backups::journal::JournalEntry;
 use crate::codec;
 use crate::command::envelope::Envelope;
 use crate::keys::rows::Tombstone;

@@ -25,7 +25,7 @@ pub(super) struct KeyVersion<'a> {
 
 /// Sorts states so that none comes before one that it has followed from, or has merged.
 pub(super) fn sort(states: &mut [&State]) {
-    guesses::sort_by_precedence(states, |it| {
+    keyward_model::lineage::sort_by_precedence(states, |it| {
         (it.precedence(), (it.time, it.journal().changes.total))
     });
 }

@@ -4,13 +4,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use keyward_model::lineage::HistoryId;
 use keyward_model::{DomainKeyId, NodeId, Region, Timestamp};
 use keyward_sealed::{SealedDomainKey, SealedToken};
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::rows::DomainKey;
 use crate::identities::rows::AccessKey;
-use crate::ids::HistoryId;
 use crate::keys::replica_deletion::DeletionSecret;
 use crate::keys::rows::Key;
 use crate::links::rows::RegionKey;
@@ -26,7 +26,7 @@ pub struct SecretReplacement {
     pub number: u64,
     /// The history in which it began.
     pub history: HistoryId,
-    /// When it began.
+    /// When an operator began the replacement.
     pub began: Timestamp,
     /// The public parts of the recovery keys that this and earlier replacements have removed.
     pub exposed_recovery_keys: Vec<Vec<u8>>,
@@ -60,7 +60,7 @@ pub struct NewSecrets {
     pub former_ca_certificate: Vec<u8>,
     /// The certificate of the new authority, DER.
     pub ca_certificate: Vec<u8>,
-    /// Its private key.
+    /// The sealed private key of the new certificate authority.
     pub ca_private_key: SealedToken,
     /// The transfer key.
     pub region_key: RegionKey,

@@ -65,7 +65,7 @@ pub(crate) struct Key {
     pub row: FoundKey,
     /// What the Region does not know about the last use.
     pub gaps: Vec<String>,
-    /// The user's.
+    /// What the console's user may do with the key.
     permissions: Result<Permissions, Problem>,
 }
 

@@ -2,13 +2,13 @@
 
 use std::time::Duration;
 
+use keyward_backup::format_time;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, objects, outln, print_fields, print_list};
 use serde_json::{Value, json};
 
 use super::restore::Copy;
-use crate::backup::format_time;
 
 const COLUMNS: [&str; 3] = ["KeyArn", "KeyMaterialId", "Reason"];
 

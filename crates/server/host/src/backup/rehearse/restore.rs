@@ -6,6 +6,7 @@ use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use keyward_backup::catalog::{StoreCatalog, Trust};
 use keyward_node::{Config, Overrides, PARENT_VARIABLE, node_variables};
 use keyward_snapshot::Header;
 use keyward_terminal::output::outln;
@@ -15,7 +16,6 @@ use tokio::io::AsyncReadExt;
 use tokio::process::Command;
 
 use super::RehearseArgs;
-use crate::backup::catalog::{StoreCatalog, Trust};
 use crate::backup::chain::{Chain, Choice};
 use crate::backup::restore::{Outcome, Restore, Wanted, parse_options};
 
@@ -134,7 +134,7 @@ async fn restore(connect: &ConnectArgs, args: &RehearseArgs, task: Task) -> Resu
         Restore { args: parse_options(options)?, stores: Vec::new(), wanted: Wanted::default() };
     let mut named = None;
     if let (Some(name), [store]) = (args.name.as_deref(), &args.from[..]) {
-        let store = crate::backup::open(connect, store, &args.s3)?;
+        let store = keyward_backup::open(connect, store, &args.s3)?;
         restore.args.file = directory.join("snapshot");
         let (catalog, file) =
             (StoreCatalog::read(&store, Trust::Labels).await?, &restore.args.file);
@@ -147,7 +147,7 @@ async fn restore(connect: &ConnectArgs, args: &RehearseArgs, task: Task) -> Resu
     }
     let Outcome { restored, base: (header, location) } =
         restore.run(connect, None, &directory).await?;
-    let keyward_node::Restored { keys, merged, unmerged, verdict, lost_keys } = restored;
+    let crate::snapshot::Restored { keys, merged, unmerged, verdict, lost_keys } = restored;
     let location = named.unwrap_or(location);
     Ok(Copy { location, header, keys, merged, unmerged, verdict, lost_keys })
 }

@@ -10,8 +10,8 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use keyward_backup::store::file_failure;
 use keyward_env::{Env, RealEnv};
-use keyward_object_store::file_failure;
 use keyward_terminal::Failure;
 use rustix::fs::{FlockOperation, flock, statfs};
 use rustix::io::Errno;

@@ -13,11 +13,12 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_model::limits::CERTIFICATES_PER_PRINCIPAL_MAX;
+use keyward_model::lineage::HistoryId;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, RegionVersion};
 
 use crate::identities::IdentitiesPart;
 use crate::identities::rows::{DisableCount, ForeignPrincipal, Principal};
-use crate::ids::{HistoryId, HomeId};
+use crate::ids::HomeId;
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
 

@@ -1,0 +1,219 @@
+//! `keyward cluster init`: creates a Region on this machine.
+
+use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use clap::Args;
+use keyward_authority::{Authority, signing_request};
+use keyward_client::{Client, ClientConfig};
+use keyward_env::{Env, RealEnv};
+use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
+use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
+use keyward_node::config::{Config, TimerProfile};
+use keyward_node::file_rollback::FileRollback;
+use keyward_node::setup::{absolute, create_directory, first_hosts, preflight};
+use keyward_proto::v1;
+use keyward_terminal::output::{Format, outln, print_fields};
+use keyward_terminal::{Failure, pem};
+use serde_json::json;
+
+use crate::cluster::config_file::{NodeArgs, configure};
+use crate::cluster::running::{start_quiet_log, with_running_node};
+
+/// How long the node in this process may take until it responds.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// The interval between attempts to connect to it.
+const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The options of `keyward cluster init`.
+#[derive(Args, Clone, Debug)]
+pub struct InitArgs {
+    #[command(flatten)]
+    node: NodeArgs,
+    /// Name of the Region
+    #[arg(long, default_value = "eu-west-1")]
+    region: Region,
+    /// Account id of the first operator
+    #[arg(long, default_value = "111122223333")]
+    account: AccountId,
+    /// Name of the first operator
+    #[arg(long, default_value = "operator")]
+    operator: String,
+    /// Directory for the first operator's certificate and private key [default: the directory of
+    /// the configuration file]
+    #[arg(long, value_name = "DIR")]
+    operator_out: Option<PathBuf>,
+    /// Certificate (PEM) of an outside authority, which may certify principals. Can be given
+    /// several times; `keyward authority add` adds more later
+    #[arg(long, value_name = "FILE")]
+    outside_authority: Vec<PathBuf>,
+    /// Create the recovery key in this file, and its public part in FILE.pub. It opens every snapshot:
+    /// keep it offline. If the file exists, it must be the public part of a key
+    #[arg(long, value_name = "FILE")]
+    recovery_key: Option<PathBuf>,
+}
+
+/// Writes a PEM file, which is removed again if the command fails.
+fn write_pem(
+    rollback: &mut FileRollback,
+    path: &Path,
+    label: &str,
+    der: &[u8],
+    mode: u32,
+) -> Result<(), Failure> {
+    pem::write(path, label, der, mode)?;
+    rollback.created(path);
+    Ok(())
+}
+
+/// Returns the endpoint of the node in this process, for a client on this machine.
+fn local_endpoint(config: &Config) -> String {
+    let mut address = config.node.listen;
+    if address.ip().is_unspecified() {
+        address.set_ip(match address {
+            SocketAddr::V4(_) => Ipv4Addr::LOCALHOST.into(),
+            SocketAddr::V6(_) => Ipv6Addr::LOCALHOST.into(),
+        });
+        return address.to_string();
+    }
+    config.address()
+}
+
+/// Waits until the node at `address` accepts connections, for half a minute at most.
+async fn wait_until_listening(address: &str) -> Result<(), Failure> {
+    let end = RealEnv.boot_now() + START_TIMEOUT;
+    while tokio::net::TcpStream::connect(address).await.is_err() {
+        if RealEnv.boot_now() >= end {
+            return Err(Failure::new(format!("the node does not respond at {address}")));
+        }
+        RealEnv.sleep(RETRY_INTERVAL).await;
+    }
+    Ok(())
+}
+
+/// Creates a Region on this machine.
+pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
+    let mut rollback = FileRollback::default();
+    let config = configure(&args.node, &args.region, TimerProfile::Default, &mut rollback)?;
+    preflight::check_empty(&config)?;
+    preflight::check_addresses(&config)?;
+    rollback.will_fill_data_directory(&config);
+    rollback.will_create_root(&config.root);
+    for file in [&config.tls.certificate, &config.tls.private_key, &config.tls.authority] {
+        if file.exists() {
+            return Err(Failure::new(format!("{} already exists", file.display())).next(
+                "a new Region needs files of its own: move those of the previous node away first",
+            ));
+        }
+    }
+    start_quiet_log(&config);
+    let outside: Vec<Vec<u8>> = args
+        .outside_authority
+        .iter()
+        .map(|file| pem::certificate(file))
+        .collect::<Result<_, _>>()?;
+    let operator: PrincipalArn = format!("arn:aws:iam::{}:user/{}", args.account, args.operator)
+        .parse()
+        .map_err(|e| Failure::usage(format!("--operator is {e}")))?;
+    let config_path = absolute(&args.node.config)?;
+    let directory = match &args.operator_out {
+        Some(directory) => absolute(directory)?,
+        None if config_path.exists() => config_path.parent().unwrap_or(Path::new("/")).to_owned(),
+        // The variables are the whole configuration.
+        None => config.tls.certificate.parent().unwrap_or(Path::new("/")).to_owned(),
+    };
+    create_directory(&directory, 0o750)?;
+    let (entropy, now) = (RealEnv.entropy(), Timestamp(RealEnv.wall_now_ms()));
+    let authority =
+        Authority::generate(args.region.as_str(), &*entropy, now).map_err(Failure::from_error)?;
+    write_pem(&mut rollback, &config.tls.authority, "CERTIFICATE", authority.certificate(), 0o644)?;
+    let (key, request) = signing_request().map_err(Failure::from_error)?;
+    let hosts = first_hosts(&config);
+    let node =
+        authority.issue_node(&request, 1, &hosts, &*entropy, now).map_err(Failure::from_error)?;
+    write_pem(&mut rollback, &config.tls.certificate, "CERTIFICATE", &node.certificate, 0o644)?;
+    write_pem(&mut rollback, &config.tls.private_key, "PRIVATE KEY", &key, 0o600)?;
+    let (operator_key, request) = signing_request().map_err(Failure::from_error)?;
+    let issued = authority
+        .issue(&request, &operator, CERTIFICATE_DAYS_DEFAULT, &*entropy, now)
+        .map_err(Failure::from_error)?;
+    let (cert_path, key_path) = (directory.join("operator.pem"), directory.join("operator.key"));
+    write_pem(&mut rollback, &cert_path, "CERTIFICATE", &issued.certificate, 0o644)?;
+    write_pem(&mut rollback, &key_path, "PRIVATE KEY", &operator_key, 0o600)?;
+    let recovery = match &args.recovery_key {
+        Some(file) => {
+            Some(crate::recovery_key::for_new_region(file, authority.certificate(), &mut rollback)?)
+        }
+        None => None,
+    };
+
+    let initialize_region = async {
+        let endpoint = local_endpoint(&config);
+        wait_until_listening(&endpoint).await?;
+        let client = Client::new(&ClientConfig {
+            endpoints: vec![endpoint],
+            authority: pem::encode("CERTIFICATE", authority.certificate()).as_bytes().to_vec(),
+            certificate: pem::encode("CERTIFICATE", &issued.certificate).as_bytes().to_vec(),
+            private_key: pem::encode("PRIVATE KEY", &operator_key).as_bytes().to_vec().into(),
+            timeout: START_TIMEOUT,
+        })?;
+        let request = v1::InitializeRegionRequest {
+            operator_arn: operator.to_string(),
+            ca_certificate: authority.certificate().to_vec(),
+            ca_private_key: authority.private_key().to_vec(),
+            outside_authorities: outside,
+            purpose: None,
+        };
+        let initialized = client.call(request).await?;
+        if let Some(public) = &recovery {
+            crate::recovery_key::register(&client, public).await?;
+        }
+        Ok(initialized.region_id)
+    };
+    let region_id = with_running_node(&config, initialize_region).await?;
+    rollback.commit();
+    match format {
+        Format::Json => print_fields(
+            format,
+            &[
+                ("Region", json!(args.region.as_str())),
+                ("RegionId", json!(region_id)),
+                ("NodeId", json!(1)),
+                ("Config", json!(config_path)),
+                ("Ca", json!(config.tls.authority)),
+                ("OperatorArn", json!(operator.to_string())),
+                ("OperatorCert", json!(cert_path)),
+                ("OperatorKey", json!(key_path)),
+            ],
+        ),
+        Format::Table => outln!(
+            "Region {} is created. The private key of its authority is sealed in the Region, and on no disk in clear.
+
+  1. Start this node:         systemctl start keyward   (or: {})
+  2. Connect as its operator: export KEYWARD_ENDPOINTS={} KEYWARD_CA={} \\
+                                     KEYWARD_OPERATOR_CERT={} KEYWARD_OPERATOR_KEY={}
+  3. Invite two more nodes:   keyward cluster invite    (then `keyward cluster join` on each machine)
+  4. Create an administrator, who creates keys, and a user, who uses them:
+       keyward principal create arn:aws:iam::{}:user/admin --kind administrator --out admin
+       keyward principal create arn:aws:iam::{}:user/app --kind user --out app
+       KEYWARD_CERT=admin.pem KEYWARD_KEY=admin.key keyward key create --alias alias/app
+       echo hello | KEYWARD_CERT=app.pem KEYWARD_KEY=app.key keyward key encrypt alias/app",
+            args.region,
+            args.node.server_command(),
+            config.address(),
+            config.tls.authority.display(),
+            cert_path.display(),
+            key_path.display(),
+            args.account,
+            args.account,
+        ),
+    }
+    if let (Format::Table, Some(file)) = (format, &args.recovery_key) {
+        outln!(
+            "\nThe recovery key of {} opens every snapshot. Keep its private part offline.",
+            file.display()
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,271 @@
+//! `keyward backup run --follow`. One loop makes the ordinary runs. Another one stores and confirms the
+//! parts, so that neither a large snapshot nor the audit trails delay a new key.
+
+use std::cell::Cell;
+use std::convert::Infallible;
+use std::time::Duration;
+
+use keyward_backup_file::{Header, Part};
+use keyward_client::Client;
+use keyward_commands::certificates::current_authority;
+use keyward_env::{Env, RealEnv};
+use keyward_proto::v1;
+use keyward_terminal::output::{self, errln};
+use keyward_terminal::{ConnectArgs, Exit, Failure};
+use tokio::sync::{Notify, watch};
+
+use crate::catalog::{Snapshot, StoreCatalog, Trust};
+use crate::chain_ends::ChainEnds;
+use crate::parts::StoredPart;
+use crate::record::{confirm, message_of};
+use crate::run::{RunArgs, run_once};
+use crate::store::Store;
+use crate::{comparison, earlier};
+
+/// The shortest time between two parts. Each takes two of the 200 calls a second that a job has.
+const PACE: Duration = Duration::from_millis(11);
+/// The pause after a failure. That between attempts of a snapshot doubles, up to the maximum.
+const PAUSE: Duration = Duration::from_secs(1);
+const PAUSE_MAX: Duration = Duration::from_secs(16);
+/// How often a lasting failure is printed.
+const REPORT_INTERVAL: Duration = Duration::from_secs(60);
+/// After so many parts, or bytes, a snapshot is taken early, because a restore reads them all.
+const PARTS_MAX: u64 = 10_000;
+const BYTES_MAX: usize = 64 << 20;
+/// After so many failed reads from a Region that responds, the part is too large for the link.
+const READS_MAX: u32 = 3;
+
+struct Job<'a> {
+    connect: &'a ConnectArgs,
+    args: &'a RunArgs,
+    /// The stored snapshot that the parts continue. `None` while they need a new one.
+    base: watch::Sender<Option<Header>>,
+    is_run_due: Notify,
+}
+
+/// The parts that continue one snapshot.
+struct Follower {
+    /// Describes the last state that the store can restore.
+    reached: Header,
+    /// `None` until the first check.
+    ends: Option<ChainEnds>,
+    is_confirmed: bool,
+    /// The last change of a part whose write has failed. The store may have it, and another job may be far ahead.
+    unstored: Option<u64>,
+    /// The parts since the last early snapshot, and their bytes.
+    stored: (u64, usize),
+    failed_reads: u32,
+    /// When the present failure was last printed.
+    reported: Option<Duration>,
+}
+
+/// Returns only if the options are wrong.
+pub async fn follow(
+    connect: &ConnectArgs,
+    args: &RunArgs,
+    interval: Duration,
+) -> Result<(), Failure> {
+    let job = Job { connect, args, base: watch::Sender::new(None), is_run_due: Notify::new() };
+    tokio::select! {
+        failure = job.repeat_runs(interval) => Err(failure),
+        never = job.store_parts() => match never {},
+    }
+}
+
+impl Job<'_> {
+    async fn until_base(&self, exists: bool) -> Option<Header> {
+        self.base.subscribe().wait_for(|base| base.is_some() == exists).await.ok()?.clone()
+    }
+
+    async fn repeat_runs(&self, interval: Duration) -> Failure {
+        let has_stored = Cell::new(false);
+        let offer = |header: &Header| {
+            // A later Region remembers that, also while the job restarts.
+            has_stored.set(!comparison::is_possible(header));
+            self.base.send_modify(|base| *base = base.take().or_else(|| Some(header.clone())));
+        };
+        let (mut is_first, mut pause) = (true, PAUSE);
+        loop {
+            let began = RealEnv.boot_now();
+            let until =
+                |wait: Duration| RealEnv.sleep((began + wait).saturating_sub(RealEnv.boot_now()));
+            let needs_snapshot = async {
+                self.until_base(true).await;
+                self.until_base(false).await;
+            };
+            let run = async {
+                if has_stored.get() {
+                    self.check_store().await?;
+                }
+                run_once(self.connect, self.args, &offer).await
+            };
+            // The next run continues an interrupted one.
+            let result = tokio::select! {
+                result = run => result,
+                () = needs_snapshot => Ok(()),
+            };
+            match result {
+                Err(failure) if is_first && failure.exit() == Exit::Usage => return failure,
+                Err(failure) => drop(output::report(&failure)),
+                Ok(()) => pause = PAUSE,
+            }
+            is_first = false;
+            if self.base.borrow().is_none() {
+                until(pause).await;
+                pause = PAUSE_MAX.min(2 * pause);
+                continue;
+            }
+            pause = PAUSE;
+            tokio::select! {
+                () = until(interval) => {}
+                () = self.is_run_due.notified() => {}
+                _ = self.until_base(false) => {}
+            }
+        }
+    }
+
+    /// Fails if the store has lost its snapshots, or is down.
+    async fn check_store(&self) -> Result<(), Failure> {
+        let found = earlier::check_not_emptied(&self.args.open(self.connect)?).await;
+        if found.is_err() {
+            let authority = current_authority(&self.connect.operator()?).await?;
+            self.args.renew(self.connect, &authority).await?;
+        }
+        found
+    }
+
+    async fn store_parts(&self) -> Infallible {
+        loop {
+            let Some(reached) = self.until_base(true).await else { continue };
+            let mut follower = Follower {
+                reached,
+                ends: None,
+                is_confirmed: false,
+                unstored: None,
+                stored: (0, 0),
+                failed_reads: 0,
+                reported: None,
+            };
+            while let Err(failure) = follower.follow(self).await {
+                if follower.reported.is_none_or(|at| RealEnv.boot_now() >= at + REPORT_INTERVAL) {
+                    follower.reported = Some(RealEnv.boot_now());
+                    output::report(&failure.about("changes are not stored"));
+                }
+                // Without a position, the Region's upgrade is not finalized yet.
+                RealEnv
+                    .sleep(if follower.reached.position().is_some() { PAUSE } else { PAUSE_MAX })
+                    .await;
+            }
+            self.base.send_replace(None);
+        }
+    }
+}
+
+impl Follower {
+    /// Stores parts until they need a new snapshot. Reads all credentials again.
+    async fn follow(&mut self, job: &Job<'_>) -> Result<(), Failure> {
+        let (client, store) = (job.connect.operator()?, job.args.open(job.connect)?);
+        if !self.check_chain(&store, None).await? {
+            return Ok(());
+        }
+        loop {
+            let next = RealEnv.boot_now() + PACE;
+            let Some(bytes) = self.confirm_and_read(&client).await? else { return Ok(()) };
+            // The Region has lost the part that it gave before, and the store may have it.
+            if bytes.is_empty() && self.unstored.is_some() {
+                return Ok(());
+            }
+            if !bytes.is_empty() {
+                let (part, mut reached) =
+                    (Part::parse(bytes).map_err(Failure::from_error)?, self.reached.clone());
+                // What a restore would reject is never confirmed.
+                if let Err(why) = reached.advance(&part) {
+                    errln!("warning: a new snapshot replaces a part, because {why}");
+                    return Ok(());
+                }
+                // The Region may have started from disks that lack what the store has. A run finds that out.
+                let last = reached.standing().number();
+                let is_new_stretch = reached.lineage != self.reached.lineage;
+                if (is_new_stretch && self.is_behind(&store).await?)
+                    || self.unstored.replace(last).is_some_and(|it| last < it || is_new_stretch)
+                {
+                    return Ok(());
+                }
+                let name = StoredPart::object_name(&part)?;
+                store.add(&name, part.bytes()).await?;
+                if !self.check_chain(&store, Some(name)).await? {
+                    return Ok(());
+                }
+                (self.reached, self.is_confirmed, self.unstored) = (reached, false, None);
+                self.stored = (self.stored.0 + 1, self.stored.1 + part.bytes().len());
+            }
+            if self.reported.take().is_some() && job.connect.output == output::Format::Table {
+                errln!("changes are stored again");
+            }
+            if self.stored.0 >= PARTS_MAX || self.stored.1 >= BYTES_MAX {
+                self.stored = (0, 0);
+                job.is_run_due.notify_one();
+            }
+            if let Some(rest) = next.checked_sub(RealEnv.boot_now()) {
+                RealEnv.sleep(rest).await;
+            }
+        }
+    }
+
+    /// Returns whether the store has changes after `reached`, as it has if another job was faster.
+    async fn is_behind(&self, store: &Store) -> Result<bool, Failure> {
+        let (catalog, own) =
+            (StoreCatalog::read(store, Trust::Labels).await?, self.reached.standing());
+        let parts = catalog.last_parts().filter(|it| it.history == own.history);
+        let snapshots = catalog.order.of_history(&own.history).iter().map(Snapshot::number);
+        Ok(parts.map(|it| it.end.number).chain(snapshots).any(|number| number > own.number()))
+    }
+
+    /// Returns whether the store can still restore `reached`. `next` is a new part that continues it.
+    async fn check_chain(&mut self, store: &Store, next: Option<String>) -> Result<bool, Failure> {
+        let ends = match &mut self.ends {
+            Some(ends) => ends,
+            none => none.insert(ChainEnds::of_snapshot(&self.reached)?),
+        };
+        // A volume that has come back meanwhile hides the new part.
+        let is_hidden =
+            || next.as_ref().and_then(|it| store.local_path(it)).is_some_and(|it| !it.exists());
+        let is_whole = ends.check(store, &self.reached).await? && !is_hidden();
+        if !is_whole {
+            errln!("warning: {} has lost changes, so a new snapshot is taken", store.url(""));
+        }
+        ends.last_part = next.or(ends.last_part.take());
+        Ok(is_whole)
+    }
+
+    /// Returns the next part, which is empty if nothing has changed. `None` if a snapshot is needed.
+    async fn confirm_and_read(&mut self, client: &Client) -> Result<Option<Vec<u8>>, Failure> {
+        let after = Some(message_of(self.reached.position().unwrap_or_default()));
+        let read = async {
+            let request = v1::ReadChangesRequest { after };
+            let call = client.call(request);
+            call.await.map_err(Failure::from)
+        };
+        let confirmed = async {
+            if !self.is_confirmed {
+                confirm(client, &self.reached).await?;
+                self.is_confirmed = true;
+            }
+            Ok(())
+        };
+        match tokio::try_join!(confirmed, read) {
+            Ok(((), response)) => {
+                self.failed_reads = 0;
+                Ok((!response.needs_snapshot).then_some(response.part))
+            }
+            // The Region does not know the position.
+            Err(failure) if failure.code() == Some("KMSInvalidStateException") => Ok(None),
+            Err(failure) => {
+                let may_be_slow = failure.code().is_none() && self.reached.position().is_some();
+                self.failed_reads +=
+                    u32::from(may_be_slow && current_authority(client).await.is_ok());
+                if self.failed_reads >= READS_MAX { Ok(None) } else { Err(failure) }
+            }
+        }
+    }
+}

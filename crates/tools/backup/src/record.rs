@@ -1,0 +1,58 @@
+//! Tells the Region of a backup.
+
+use keyward_backup_file::Header;
+use keyward_client::{Client, Retry};
+use keyward_model::RegionVersion;
+use keyward_model::lineage::JournalPosition;
+use keyward_proto::v1;
+use keyward_terminal::Failure;
+
+use crate::manifest::{Manifest, RecordedSnapshot};
+use crate::run::{Report, Stored};
+use crate::store::Store;
+
+/// Tells the Region that the snapshot is stored.
+/// Returns the time that has certainly passed, if the Region tells it.
+pub async fn record(
+    (client, store): (&Client, &Store),
+    stored: &Stored,
+    manifest: &mut Manifest,
+    report: &mut Report,
+) -> Result<Option<i64>, Failure> {
+    let Stored { name, header, bytes, .. } = stored;
+    if !header.has_recovery_key() {
+        report.warnings.push(
+            "the Region has no recovery key, so this snapshot is useless once the nodes' roots are \
+             lost: see `keyward recovery-key --help`"
+                .to_owned(),
+        );
+    }
+    if header.region_version() < RegionVersion::RECOVERY_KEYS {
+        let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
+        report.warnings.push(warning.to_owned());
+        return Ok(None);
+    }
+    let request = v1::RecordBackupRequest {
+        taken_ms: header.taken_ms,
+        location: store.url(name),
+        bytes: *bytes,
+        has_recovery_key: header.has_recovery_key(),
+        has_audit: report.problems.is_empty(),
+    };
+    let call = client.call_with(Retry::Safe, request);
+    let v1::RecordBackupResponse { stored_ms, witnessed_ms } = call.await?;
+    manifest.recorded = (stored_ms > 0).then(|| RecordedSnapshot { name: name.clone(), stored_ms });
+    manifest.write(store).await.map(|()| witnessed_ms)
+}
+
+pub const fn message_of(JournalPosition { number, mark }: JournalPosition) -> v1::JournalPosition {
+    v1::JournalPosition { number, mark }
+}
+
+/// Tells the Region that the store can restore the state that a header describes.
+pub async fn confirm(client: &Client, header: &Header) -> Result<(), Failure> {
+    let Some(position) = header.position().map(message_of) else { return Ok(()) };
+    let request = v1::ConfirmBackupRequest { position: Some(position) };
+    client.call_with(Retry::Safe, request).await?;
+    Ok(())
+}
