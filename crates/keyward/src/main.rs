@@ -25,7 +25,7 @@ use std::process::ExitCode;
 use clap::{CommandFactory, Parser};
 use keyward_node::{Config, RunMode};
 use keyward_terminal::output::{self, Format};
-use keyward_terminal::{Exit, Failure};
+use keyward_terminal::{Exit, Failure, fields};
 
 use cli::{Cli, Command, ConfigCommand};
 
@@ -136,7 +136,7 @@ async fn run(mut cli: Cli) -> Result<(), Failure> {
                 Format::Table => {
                     output::write(page.as_bytes()).map_err(|e| output::write_error(&e))?
                 }
-                Format::Json => output::print_fields(format, &[("Markdown", page.into())]),
+                Format::Json => output::print_fields(format, &fields![Markdown = page]),
             }
             Ok(())
         }

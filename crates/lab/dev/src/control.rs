@@ -123,13 +123,13 @@ async fn run(route: Route, directory: &Path) -> Result<Value, Failure> {
             let region = all.region(directory, region.as_ref().unwrap_or(&all.regions[0]))?;
             let operator = region.client("operator", &[], TIMEOUT)?;
             return Ok(match command {
-                FaultRuleCommand::Add(rule) => faults::to_json(&rule.add(&operator).await?),
+                FaultRuleCommand::Add(rule) => json!(faults::row(&rule.add(&operator).await?)),
                 FaultRuleCommand::Clear { id } => {
                     json!({"Cleared": faults::clear(&operator, id).await?})
                 }
                 FaultRuleCommand::List => {
                     let rules = fetch_status(&operator).await?.fault_rules;
-                    json!({"FaultRules": rules.iter().map(faults::to_json).collect::<Value>()})
+                    json!({"FaultRules": rules.iter().map(faults::row).collect::<Vec<_>>()})
                 }
             });
         }

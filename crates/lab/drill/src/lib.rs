@@ -56,9 +56,9 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 use keyward_env::{Env, LocalBoxFuture, RealEnv};
-use keyward_terminal::Failure;
-use keyward_terminal::output::{self, Format, outln, print_fields, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::output::{self, Format, outln, print_fields, print_list, print_table};
+use keyward_terminal::{Failure, fields, row};
+use serde_json::Value;
 
 use self::definition::Drill;
 use self::deployment::Deployment;
@@ -152,7 +152,7 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
                 (Format::Table, text) => {
                     output::write(text.as_bytes()).map_err(|e| output::write_error(&e))?;
                 }
-                (Format::Json, text) => print_fields(format, &[("Toml", json!(text))]),
+                (Format::Json, text) => print_fields(format, &fields![Toml = text]),
             }
             Ok(())
         }
@@ -160,13 +160,13 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
             let (drill, _) = shipped::read(&file)?;
             print_fields(
                 format,
-                &[
-                    ("Name", json!(drill.name)),
-                    ("Regions", json!(drill.regions())),
-                    ("Seconds", json!(drill.load_duration().as_secs())),
-                    ("Loads", json!(drill.load.len())),
-                    ("Steps", json!(drill.step.len())),
-                    ("Promises", json!(drill.promise.len())),
+                &fields![
+                    Name = drill.name,
+                    Regions = drill.regions(),
+                    Seconds = drill.load_duration().as_secs(),
+                    Loads = drill.load.len(),
+                    Steps = drill.step.len(),
+                    Promises = drill.promise.len()
                 ],
             );
             Ok(())
@@ -199,12 +199,12 @@ async fn dispatch(format: Format, command: DrillCommand) -> Result<(), Failure> 
             let (report, fingerprint) = sign::verify(&report)?;
             print_fields(
                 format,
-                &[
-                    ("Name", report["Name"].clone()),
-                    ("Date", report["Date"].clone()),
-                    ("Held", report["Held"].clone()),
-                    ("HistorySha256", report["HistorySha256"].clone()),
-                    ("SignedBy", json!(fingerprint)),
+                &fields![
+                    Name = report["Name"].clone(),
+                    Date = report["Date"].clone(),
+                    Held = report["Held"].clone(),
+                    HistorySha256 = report["HistorySha256"].clone(),
+                    SignedBy = fingerprint
                 ],
             );
             Ok(())
@@ -292,7 +292,7 @@ async fn run(
         let columns = upgrade.columns();
         let columns: Vec<&str> = columns.iter().map(String::as_str).collect();
         outln!("");
-        print_list(format, "Versions", &columns, &rows.collect::<Vec<_>>());
+        print_table(&columns, &rows.collect::<Vec<_>>());
     }
     print_verdicts(format, &report.verdicts);
     print(format!("\nReport: {}", report_dir.join(report::PAGE).display()));
@@ -323,25 +323,20 @@ fn resource_names(deployment: &Deployment) -> ResourceNames {
 }
 
 fn print_verdicts(format: Format, verdicts: &[Verdict]) {
-    let rows: Vec<Vec<Value>> = verdicts
+    let rows: Vec<_> = verdicts
         .iter()
         .map(|verdict| {
-            vec![
-                json!(if verdict.held { "held" } else { "BROKEN" }),
-                json!(verdict.name),
-                json!(verdict.subject),
-                json!(verdict.promised),
-                json!(verdict.measured),
+            row![
+                Verdict = if verdict.held { "held" } else { "BROKEN" },
+                Promise = verdict.name,
+                Subject = verdict.subject,
+                Promised = verdict.promised,
+                Measured = verdict.measured
             ]
         })
         .collect();
     if format == Format::Table {
         outln!("");
     }
-    print_list(
-        format,
-        "Verdicts",
-        &["Verdict", "Promise", "Subject", "Promised", "Measured"],
-        &rows,
-    );
+    print_list(format, "Verdicts", &rows);
 }

@@ -3,9 +3,8 @@
 use std::path::Path;
 
 use keyward_input::{Input, Kind};
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, print_list};
-use serde_json::json;
+use keyward_terminal::{Failure, row};
 
 use super::definition::Drill;
 
@@ -55,14 +54,14 @@ pub fn list(format: Format) -> Result<(), Failure> {
     for (name, text) in SHIPPED {
         let drill = Drill::parse(name, text).map_err(|e| Failure::new(e.to_string()))?;
         let upgrades = drill.step.iter().any(|step| step.upgrade_action().is_some());
-        rows.push(vec![
-            json!(name),
-            json!(drill.load_duration().as_secs()),
-            json!(if upgrades { "--old-binary FILE" } else { "" }),
-            json!(drill.name),
+        rows.push(row![
+            Name = name,
+            Seconds = drill.load_duration().as_secs(),
+            Needs = if upgrades { "--old-binary FILE" } else { "" },
+            Title = drill.name
         ]);
     }
-    print_list(format, "Drills", &["Name", "Seconds", "Needs", "Title"], &rows);
+    print_list(format, "Drills", &rows);
     Ok(())
 }
 

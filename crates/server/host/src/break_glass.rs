@@ -8,13 +8,11 @@ use clap::{Subcommand, value_parser};
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::{Closing, Seal};
 use keyward_commands::access::{Actions, Request};
-use keyward_commands::{members, print_members};
 use keyward_model::AccountId;
 use keyward_terminal::output::{
-    Format, check_secret_output, errln, outln, print_done, print_json, print_list,
+    Format, check_secret_output, errln, outln, print_done, print_json, print_rows,
 };
-use keyward_terminal::{ConnectArgs, Failure, NewFile};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Failure, NewFile, fields, row};
 use zeroize::Zeroizing;
 
 use crate::shares;
@@ -132,7 +130,7 @@ impl BreakGlassCommand {
             Self::Close => {
                 let closed = actions.call(Request::new(calls::CloseBreakGlass)).await?;
                 if actions.format == Format::Json {
-                    print_json(json!(closed));
+                    print_json(&closed);
                 } else {
                     outln!("closed. For the next emergency, run `keyward break-glass seal`");
                     print_changes(&closed);
@@ -156,7 +154,7 @@ async fn open(actions: &Actions, files: &[PathBuf], reason: &str) -> Result<(), 
         return actions.print_session(response.arn, credentials, if_lost);
     }
     match actions.format {
-        Format::Json => print_json(json!(response)),
+        Format::Json => print_json(&response),
         Format::Table => outln!(
             "not open yet: {} of the keepers have asked, and {} separate people are needed. Keepers \
              whose certificates one person could hold count once. Others must run `keyward break-glass open` before {}",
@@ -171,15 +169,19 @@ async fn open(actions: &Actions, files: &[PathBuf], reason: &str) -> Result<(), 
 async fn status(actions: &Actions) -> Result<(), Failure> {
     let seals = actions.call(Request::new(calls::ListBreakGlass)).await?.accounts;
     if actions.format == Format::Json {
-        print_json(json!({"Accounts": seals}));
+        print_json(fields![Accounts = seals]);
     } else {
-        let columns = ["Account", "Status", "OpenedBy", "Reason", "Expiration", "Threshold"];
         let row = |seal: &Seal| {
-            let rest = members!(seal, status, opened_by, reason, expiration, threshold)
-                .map(|(_, value)| value);
-            [json!(seal.changed.account)].into_iter().chain(rest).collect()
+            row![
+                Account = seal.changed.account,
+                Status = seal.status,
+                OpenedBy = seal.opened_by,
+                Reason = seal.reason,
+                Expiration = seal.expiration,
+                Threshold = seal.threshold
+            ]
         };
-        print_list(Format::Table, "Accounts", &columns, &Vec::from_iter(seals.iter().map(row)));
+        print_rows(&Vec::from_iter(seals.iter().map(row)));
         for seal in &seals {
             for (names, title) in
                 [(&seal.keepers, "keepers"), (&seal.consents, "have asked to open it")]
@@ -211,16 +213,15 @@ fn print_changes(opening: &Closing) {
             "\nChanges in {}. Its access keys end with break-glass; all else stays:",
             opening.account.as_str()
         );
-        print_members!(
-            Format::Table,
-            "Changes",
-            changes,
-            time,
-            caller,
-            operation,
-            resource,
-            details
-        );
+        print_rows(&Vec::from_iter(changes.iter().map(|it| {
+            row![
+                Time = it.time,
+                Caller = it.caller,
+                Operation = it.operation,
+                Resource = it.resource,
+                Details = it.details
+            ]
+        })));
     }
     if let Some(more @ 1..) = opening.unlisted_changes {
         outln!("and {more} more: see `keyward audit query`");

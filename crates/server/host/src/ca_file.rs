@@ -7,8 +7,7 @@ use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
-use keyward_terminal::{Failure, pem, replace_file};
-use serde_json::json;
+use keyward_terminal::{Failure, fields, pem, replace_file};
 
 /// What clients should do after a node was removed.
 pub const AFTER_REMOVAL: [&str; 5] = [
@@ -47,16 +46,18 @@ pub async fn current_authority(
     let request = v1::GetCaCertificateRequest {};
     let response = client.call(request).await?;
     let text = pem::encode("CERTIFICATE", &response.ca_certificate);
-    let fingerprint = ("Fingerprint", json!(hex::encode(fingerprint(&response.ca_certificate))));
+    let fingerprint = hex::encode(fingerprint(&response.ca_certificate));
     match (out, format) {
         (Some(path), _) => {
             replace_file(path, text.as_bytes()).map_err(|e| {
                 Failure::new(format!("cannot write {}: {e}", path.display()))
                     .next("pass --out a file in a directory that you may write to")
             })?;
-            print_fields(format, &[("File", json!(path)), fingerprint]);
+            print_fields(format, &fields![File = path, Fingerprint = fingerprint]);
         }
-        (None, Format::Json) => print_fields(format, &[("Certificate", json!(*text)), fingerprint]),
+        (None, Format::Json) => {
+            print_fields(format, &fields![Certificate = *text, Fingerprint = fingerprint])
+        }
         (None, Format::Table) => outln!("{}", text.trim_end()),
     }
     Ok(())

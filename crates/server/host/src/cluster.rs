@@ -24,10 +24,9 @@ use keyward_commands::upgrade::{UpgradeCommand, Versions, upgrade};
 use keyward_node::setup::invitation::invite;
 use keyward_proto::v1;
 use keyward_terminal::output::{
-    Format, date, objects, outln, print_done, print_fields, print_json, print_list,
+    Format, date, outln, print_done, print_fields, print_json, print_list,
 };
-use keyward_terminal::{ConnectArgs, Failure};
-use serde_json::{Value, json};
+use keyward_terminal::{ConnectArgs, Failure, fields, row};
 
 use self::claim::{ClaimArgs, claim};
 use self::init::{InitArgs, init};
@@ -213,7 +212,7 @@ pub async fn cluster(
             operator()?.call(request).await?;
             match format {
                 Format::Table => outln!("node {node} was removed\n\n{}", AFTER_REMOVAL.join("\n")),
-                Format::Json => print_json(json!({ "Advice": AFTER_REMOVAL.join(" ") })),
+                Format::Json => print_json(fields![Advice = AFTER_REMOVAL.join(" ")]),
             }
         }
         ClusterCommand::Transfer { to } => {
@@ -224,53 +223,37 @@ pub async fn cluster(
         ClusterCommand::ResetTime => {
             let request = v1::ResetTimeRequest {};
             let response = operator()?.call(request).await?;
-            print_fields(format, &[("SetBackSeconds", json!(response.milliseconds / 1000))]);
+            print_fields(format, &fields![SetBackSeconds = response.milliseconds / 1000]);
         }
         ClusterCommand::RotateDomainKey => {
             let request = v1::RotateDomainKeyRequest {};
             let response = operator()?.call(request).await?;
-            print_fields(format, &[("DomainKeyId", json!(response.domain_key_id))]);
+            print_fields(format, &fields![DomainKeyId = response.domain_key_id]);
         }
     }
     Ok(())
 }
 
 fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Option<&Verdict>) {
-    let columns = [
-        "Node",
-        "Address",
-        "Role",
-        "Leader",
-        "Up",
-        "Term",
-        "Applied",
-        "MemoryMb",
-        "Lease",
-        "LeaseMs",
-        "ClockOffMs",
-        "CertificateUntil",
-        "Roots",
-        "Version",
-    ];
-    let rows: Vec<Vec<Value>> = status
+    let rows: Vec<_> = status
         .nodes
         .iter()
         .map(|node| {
-            vec![
-                json!(node.node_id),
-                json!(node.address),
-                json!(node.role),
-                json!(node.leader),
-                json!(node.reachable),
-                json!(node.term),
-                json!(node.applied),
-                json!(node.resident_bytes >> 20),
-                json!(node.lease),
-                json!(node.lease_ms),
-                json!(node.clock_off_ms),
-                json!(date(node.certificate_not_after.as_ref())),
-                json!(node.root_ids),
-                json!(node.version),
+            row![
+                Node = node.node_id,
+                Address = node.address,
+                Role = node.role,
+                Leader = node.leader,
+                Up = node.reachable,
+                Term = node.term,
+                Applied = node.applied,
+                MemoryMb = node.resident_bytes >> 20,
+                Lease = node.lease,
+                LeaseMs = node.lease_ms,
+                ClockOffMs = node.clock_off_ms,
+                CertificateUntil = date(node.certificate_not_after.as_ref()),
+                Roots = node.root_ids,
+                Version = node.version
             ]
         })
         .collect();
@@ -311,23 +294,21 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
             outln!("Operators' certificates: the last one expires at {}\n", date(Some(&end)));
         }
         outln!("{}\n", versions.summary());
-        print_list(format, "Nodes", &columns, &rows);
+        print_list(format, "Nodes", &rows);
         if verdict.is_some_and(|verdict| verdict.health == Health::Healthy) {
             outln!("\nThe Region is healthy.");
         }
     } else {
-        let mut shown = json!({
-            "Nodes": objects(&columns, &rows),
-            "RegionVersion": versions.region(),
-            "UpgradePending": versions.is_pending(),
-            "FaultRules": status.fault_rules.iter().map(keyward_commands::faults::to_json).collect::<Vec<_>>(),
-            "Rehearsal": status.rehearsal,
-            "Time": date(status.time.as_ref()),
-        });
-        if let Some(verdict) = verdict {
-            shown["Health"] = json!(verdict.health.name());
-            shown["Reasons"] = json!(verdict.reasons);
-        }
+        let mut shown = fields![
+            Nodes = rows,
+            RegionVersion = versions.region(),
+            UpgradePending = versions.is_pending(),
+            FaultRules =
+                status.fault_rules.iter().map(keyward_commands::faults::row).collect::<Vec<_>>(),
+            Rehearsal = status.rehearsal,
+            Time = date(status.time.as_ref())
+        ];
+        shown.extend(verdict.map(|it| fields![Health = it.health.name(), Reasons = it.reasons]));
         print_json(shown);
     }
 }

@@ -10,7 +10,7 @@ use keyward_node::file_rollback::FileRollback;
 use keyward_node::recovery_key::{Created, PublicPart, create, read_public};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, pem};
+use keyward_terminal::{ConnectArgs, Failure, fields, pem};
 use serde_json::json;
 
 /// What to do about a Region without a recovery key.
@@ -91,7 +91,7 @@ pub async fn recovery_key(
             let fingerprint = fetch(&client).await?.ok_or_else(no_key)?.fingerprint;
             let request = v1::RemoveRecoveryKeyRequest { fingerprint: fingerprint.clone() };
             client.call(request).await?;
-            print_fields(format, &[("Removed", json!(fingerprint))]);
+            print_fields(format, &fields![Removed = fingerprint]);
         }
         RecoveryKeyCommand::Pin { files, authority, force } => {
             let pin = match authority {
@@ -102,7 +102,7 @@ pub async fn recovery_key(
                 None => pin_by_region(&connect.operator()?, &files, force).await?,
             };
             let pinned = json!(hex::encode(pin));
-            print_fields(format, &[("Files", json!(files)), ("PinnedAuthority", pinned)]);
+            print_fields(format, &fields![Files = files, PinnedAuthority = pinned]);
         }
     }
     Ok(())
@@ -126,11 +126,11 @@ fn no_key() -> Failure {
 fn print_created(format: Format, created: &Created) {
     print_fields(
         format,
-        &[
-            ("Fingerprint", json!(created.public.fingerprint())),
-            ("PinnedAuthority", json!(created.public.pin.map(hex::encode))),
-            ("SecretFiles", json!(created.secrets)),
-            ("PublicFile", json!(created.public_file)),
+        &fields![
+            Fingerprint = created.public.fingerprint(),
+            PinnedAuthority = created.public.pin.map(hex::encode),
+            SecretFiles = created.secrets,
+            PublicFile = created.public_file
         ],
     );
     if created.public.pin.is_none() {
@@ -148,11 +148,11 @@ fn print_created(format: Format, created: &Created) {
 fn print_key(format: Format, key: Option<&v1::RecoveryKey>) {
     print_fields(
         format,
-        &[
-            ("Fingerprint", json!(key.map(|key| &key.fingerprint))),
-            ("Set", json!(key.map(|key| date(key.set_at.as_ref())))),
-            ("PinnedAuthority", json!(key.map(|key| &key.authority_sha256))),
-            ("AuthorityReplaced", json!(key.map(|key| key.authority_replaced))),
+        &fields![
+            Fingerprint = key.map(|key| &key.fingerprint),
+            Set = key.map(|key| date(key.set_at.as_ref())),
+            PinnedAuthority = key.map(|key| &key.authority_sha256),
+            AuthorityReplaced = key.map(|key| key.authority_replaced)
         ],
     );
     if key.is_none() {

@@ -6,9 +6,8 @@ use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_pkcs11::{Pkcs11Mechanism, TokenFinding, TokenReport};
 use keyward_roots::Pkcs11Options;
-use keyward_terminal::output::{Format, objects, outln, print_fields, print_list};
-use keyward_terminal::{Exit, Failure};
-use serde_json::{Value, json};
+use keyward_terminal::output::{Format, outln, print_columns, print_fields, print_json};
+use keyward_terminal::{Exit, Failure, Fields, fields};
 
 /// The options of `keyward root probe`.
 #[derive(Args)]
@@ -30,13 +29,13 @@ fn milliseconds(time: Duration) -> f64 {
     (time.as_secs_f64() * 1e6).round() / 1e3
 }
 
-fn row(name: &str, finding: &TokenFinding) -> Vec<Value> {
+fn outcome(finding: &TokenFinding) -> Fields {
     let (result, time, reason) = match finding {
         TokenFinding::Works(time) => ("works", Some(milliseconds(*time)), None),
         TokenFinding::Fails(reason) => ("fails", None, Some(reason.as_str())),
         TokenFinding::Untried => ("untried", None, Some("listed, but a trial needs a stored key")),
     };
-    vec![json!(name), json!(result), json!(time), json!(reason)]
+    fields![Result = result, Milliseconds = time, Reason = reason]
 }
 
 /// Returns the mechanism that works, or else the first one that was not tried.
@@ -50,34 +49,35 @@ fn print(format: Format, report: &TokenReport) {
         Some(_) => ("untried", None),
         None => ("fails", None),
     };
-    let mut fields = vec![
-        ("Token", json!(report.label)),
-        ("Manufacturer", json!(report.manufacturer)),
-        ("Model", json!(report.model)),
-        ("Serial", json!(report.serial)),
-        ("LatencyMilliseconds", json!(report.latency.map(milliseconds))),
-        ("RootId", json!(report.root)),
-        ("AsRoot", json!(verdict)),
-        ("Mechanism", json!(mechanism)),
+    let fields = fields![
+        Token = report.label,
+        Manufacturer = report.manufacturer,
+        Model = report.model,
+        Serial = report.serial,
+        LatencyMilliseconds = report.latency.map(milliseconds),
+        RootId = report.root,
+        AsRoot = verdict,
+        Mechanism = mechanism
     ];
-    let mechanisms =
-        report.mechanisms.iter().map(|(mechanism, found)| row(mechanism.name(), found));
-    let store_keys = report.store_keys.iter().map(|(spec, found)| row(spec, found));
-    let lists: [(_, _, _, Vec<_>); 2] = [
-        ("Mechanisms", "Mechanism", "As a root (wrap and unwrap):", mechanisms.collect()),
-        ("StoreKeys", "KeySpec", "In a custom key store (encrypt or sign):", store_keys.collect()),
-    ];
-    let columns = |first| [first, "Result", "Milliseconds", "Reason"];
+    let mechanisms = Vec::from_iter(
+        report
+            .mechanisms
+            .iter()
+            .map(|(it, found)| fields![Mechanism = it.name()].and(outcome(found))),
+    );
+    let store_keys = Vec::from_iter(
+        report.store_keys.iter().map(|(it, found)| fields![KeySpec = it].and(outcome(found))),
+    );
     if format == Format::Json {
-        for (name, first, _, rows) in &lists {
-            fields.push((*name, Value::Array(objects(&columns(*first), rows))));
-        }
-        return print_fields(format, &fields);
+        return print_json(fields.and(fields![Mechanisms = mechanisms, StoreKeys = store_keys]));
     }
     print_fields(format, &fields);
-    for (name, first, title, rows) in &lists {
+    for (title, first, rows) in [
+        ("As a root (wrap and unwrap):", "Mechanism", mechanisms),
+        ("In a custom key store (encrypt or sign):", "KeySpec", store_keys),
+    ] {
         outln!("\n{title}");
-        print_list(format, name, &columns(*first), rows);
+        print_columns(&[first, "Result", "Milliseconds", "Reason"], &rows);
     }
 }
 

@@ -9,11 +9,11 @@ use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_roots::RootSpec;
 use keyward_terminal::output::{
-    Format, check_secret_output, format_fields, objects, outln, print_done, print_fields,
-    print_json, print_list, print_secret,
+    Format, check_secret_output, format_fields, outln, print_done, print_fields, print_json,
+    print_list, print_secret,
 };
-use keyward_terminal::{ConnectArgs, Failure, prompt};
-use serde_json::{Value, json};
+use keyward_terminal::{ConnectArgs, Failure, fields, prompt, row};
+use serde_json::json;
 
 use crate::root_probe::{ProbeArgs, probe};
 
@@ -116,35 +116,33 @@ async fn roots(client: &Client) -> Result<v1::ListRootsResponse, Failure> {
 }
 
 fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
-    let columns =
-        ["Node", "Root", "Health", "Registered", "Copies", "Place", "Reason", "Shares", "Admitted"];
     let share = |share: &v1::RootShare| match format {
         Format::Table => json!(format!("{} ({})", share.keeper, share.state)),
-        Format::Json => json!({ "Keeper": share.keeper, "State": share.state }),
+        Format::Json => fields![Keeper = share.keeper, State = share.state].into(),
     };
-    let rows: Vec<Vec<Value>> = listed
+    let rows: Vec<_> = listed
         .roots
         .iter()
         .map(|root| {
-            vec![
-                json!(root.node_id),
-                json!(root.root_id),
-                json!(root.health),
-                json!(root.registered),
-                json!(format!("{}/{}", root.copies, root.domain_keys)),
-                json!(root.location),
-                json!(root.reason),
-                Value::Array(root.shares.iter().map(share).collect()),
-                json!(!root.not_admitted),
+            row![
+                Node = root.node_id,
+                Root = root.root_id,
+                Health = root.health,
+                Registered = root.registered,
+                Copies = format!("{}/{}", root.copies, root.domain_keys),
+                Place = root.location,
+                Reason = root.reason,
+                Shares = Vec::from_iter(root.shares.iter().map(share)),
+                Admitted = !root.not_admitted
             ]
         })
         .collect();
     match (format, listed.admitted_kinds.join(", ")) {
-        (Format::Json, _) => print_json(
-            json!({"Roots": objects(&columns, &rows), "AdmittedKinds": listed.admitted_kinds}),
-        ),
+        (Format::Json, _) => {
+            print_json(fields![Roots = rows, AdmittedKinds = listed.admitted_kinds])
+        }
         (Format::Table, kinds) => {
-            print_list(format, "Roots", &columns, &rows);
+            print_list(format, "Roots", &rows);
             if !kinds.is_empty() {
                 outln!("\nThe Region admits only these kinds: {kinds}");
             }
@@ -219,7 +217,7 @@ pub async fn root(
         RootCommand::Add { node, spec } => {
             let shares = matches!(spec, RootSpec::Shamir(_));
             let id = add(&connect.operator()?, node, spec).await?;
-            print_fields(format, &[("NodeId", json!(node)), ("RootId", json!(id))]);
+            print_fields(format, &fields![NodeId = node, RootId = id]);
             if shares && format == Format::Table {
                 outln!(
                     "\nNow each keeper must take a share, with the keeper's own certificate: \
@@ -250,10 +248,7 @@ pub async fn root(
                      {root}"
                 ))
             })?;
-            print_fields(
-                format,
-                &[("NodeId", json!(node)), ("RootId", json!(id)), ("Removed", json!(root))],
-            );
+            print_fields(format, &fields![NodeId = node, RootId = id, Removed = root]);
             if format == Format::Table {
                 outln!(
                     "\nUntil the next snapshot, backups open only with the old root or the recovery key."
@@ -265,11 +260,7 @@ pub async fn root(
             check_secret_output()?;
             let request = v1::TakeShareRequest { node_id: node, root_id: root };
             let share = client.call(request).await?;
-            let fields = [
-                ("Share", json!(share.share)),
-                ("Number", json!(share.index)),
-                ("Left", json!(share.left)),
-            ];
+            let fields = fields![Share = share.share, Number = share.index, Left = share.left];
             print_secret(
                 &format_fields(format, &fields),
                 "the share is lost, because it is handed out only once. If the other shares do not \

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use keyward_proto::v1;
 use keyward_terminal::output::{date, errln, print_done, print_fields};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::{ConnectArgs, Failure, fields};
 use serde_json::json;
 
 use crate::comparison::{HOW_TO_MERGE, lost_backups};
@@ -69,15 +69,15 @@ pub async fn status(connect: &ConnectArgs) -> Result<(), Failure> {
     let call = client.call(request);
     let status = call.await?;
     let time = |at: Option<prost_types::Timestamp>| json!(at.map(|at| date(Some(&at))));
-    let fields = [
-        ("RuleEnabled", json!(status.rule_enabled)),
-        ("UnstoredMaterials", json!(status.unstored_materials)),
-        ("UnstoredMaterialsSince", time(status.unstored_materials_since)),
-        ("UnstoredChanges", json!(status.unstored_changes)),
-        ("UnstoredChangesSince", time(status.unstored_changes_since)),
-        ("LastConfirmed", time(status.confirmed)),
-        ("LostStores", json!(status.lost_stores)),
-        ("UnmergedSnapshots", json!(status.unmerged_snapshots)),
+    let fields = fields![
+        RuleEnabled = status.rule_enabled,
+        UnstoredMaterials = status.unstored_materials,
+        UnstoredMaterialsSince = time(status.unstored_materials_since),
+        UnstoredChanges = status.unstored_changes,
+        UnstoredChangesSince = time(status.unstored_changes_since),
+        LastConfirmed = time(status.confirmed),
+        LostStores = status.lost_stores,
+        UnmergedSnapshots = status.unmerged_snapshots
     ];
     print_fields(connect.output, &fields);
     if let Some(store) = status.lost_stores.first() {

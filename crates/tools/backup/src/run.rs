@@ -9,8 +9,7 @@ use keyward_client::Client;
 use keyward_commands::certificates::{current_authority, keep_credentials_valid};
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::output::{self, errln, print_fields};
-use keyward_terminal::{ConnectArgs, Exit, Failure};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Exit, Failure, fields};
 
 use crate::catalog::{StoreCatalog, Trust};
 use crate::layout::StoredSnapshot;
@@ -96,23 +95,20 @@ impl Report {
 
     fn print(self, connect: &ConnectArgs, store: &Store) -> Result<(), Failure> {
         let stored = self.stored.as_ref();
-        let mut fields = vec![
-            ("Snapshot", json!(stored.map(|stored| store.url(&stored.name)))),
-            ("Taken", json!(stored.map(|stored| format_time(stored.header.taken_ms)))),
-            ("Bytes", json!(stored.map(|stored| stored.bytes))),
-            ("RecoveryKey", json!(stored.map(|stored| stored.header.has_recovery_key()))),
-            ("AuditRecords", json!(self.audit_records)),
-            ("DeletedSnapshots", json!(self.deleted_snapshots)),
-            ("DeletedParts", json!(self.deleted_parts)),
-            ("DeletedAuditFiles", json!(self.deleted_audit_files)),
-            ("Renewed", json!(self.is_renewed)),
+        let mut fields = fields![
+            Snapshot = stored.map(|stored| store.url(&stored.name)),
+            Taken = stored.map(|stored| format_time(stored.header.taken_ms)),
+            Bytes = stored.map(|stored| stored.bytes),
+            RecoveryKey = stored.map(|stored| stored.header.has_recovery_key()),
+            AuditRecords = self.audit_records,
+            DeletedSnapshots = self.deleted_snapshots,
+            DeletedParts = self.deleted_parts,
+            DeletedAuditFiles = self.deleted_audit_files,
+            Renewed = self.is_renewed
         ];
         match connect.output {
             output::Format::Json => {
-                fields.extend([
-                    ("Warnings", json!(self.warnings)),
-                    ("Problems", json!(self.problems)),
-                ]);
+                fields.add(fields![Warnings = self.warnings, Problems = self.problems]);
             }
             output::Format::Table => self.warnings.iter().for_each(|one| errln!("warning: {one}")),
         }

@@ -1,23 +1,5 @@
 //! The commands of `docs/govern/policies.md`, and their calls of actions.
 
-/// Returns members of a response under their names in JSON.
-#[macro_export]
-macro_rules! members {
-    ($object:expr, $($member:ident),+ $(,)?) => {
-        [$(($crate::access::json_name(stringify!($member)), serde_json::json!($object.$member))),+]
-    };
-}
-
-/// Prints members of each object as a list.
-#[macro_export]
-macro_rules! print_members {
-    ($format:expr, $list:expr, $objects:expr, $($member:ident),+ $(,)?) => {{
-        let columns = [$($crate::access::json_name(stringify!($member))),+];
-        let rows = Vec::from_iter($objects.iter().map(|one| vec![$(serde_json::json!(one.$member)),+]));
-        keyward_terminal::output::print_list($format, $list, &columns.each_ref().map(String::as_str), &rows)
-    }};
-}
-
 mod approvals;
 mod explain;
 mod identities;
@@ -39,7 +21,7 @@ use keyward_api::responses::{Paged, SessionCredentials};
 use keyward_client::Client;
 use keyward_model::AccountId;
 use keyward_terminal::output::{Format, format_fields, print_done, print_fields, print_secret};
-use keyward_terminal::{ConnectArgs, Failure, with_spinner};
+use keyward_terminal::{ConnectArgs, Failure, Fields, fields, with_spinner};
 use serde_json::Value;
 
 pub use explain::WhoCanArgs;
@@ -201,18 +183,20 @@ impl Actions {
         credentials: &SessionCredentials,
         if_lost: &str,
     ) -> Result<(), Failure> {
-        let secrets =
-            members!(credentials, access_key_id, secret_access_key, session_token, expiration);
-        let mut shown = vec![("Arn", arn.into())];
-        shown.extend(secrets.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        let secrets = fields![
+            AccessKeyId = credentials.access_key_id,
+            SecretAccessKey = credentials.secret_access_key,
+            SessionToken = credentials.session_token,
+            Expiration = credentials.expiration
+        ];
+        let shown = fields![Arn = arn].and(secrets);
         print_secret(&format_fields(self.format, &shown), if_lost)
     }
 
     /// Prints the members that are not null. In a table, each item of an array gets its own line.
-    fn print_object(&self, members: &[(impl AsRef<str>, Value)]) {
+    fn print_object(&self, members: &Fields) {
         let mut shown = Vec::new();
-        for (name, value) in members {
-            let mut name = name.as_ref();
+        for (mut name, value) in members.iter() {
             match value.clone() {
                 Value::Null => {}
                 Value::Array(items) if self.format == Format::Table => {
@@ -221,7 +205,7 @@ impl Actions {
                 value => shown.push((name, value)),
             }
         }
-        print_fields(self.format, &shown);
+        print_fields(self.format, &Fields::from_iter(shown));
     }
 }
 
@@ -244,11 +228,6 @@ pub async fn all_pages<
         };
         request = request.with(p::Marker, marker);
     }
-}
-
-/// Returns `KeyArn` for `key_arn`.
-pub fn json_name(member: &str) -> String {
-    member.split('_').map(|word| word[..1].to_uppercase() + &word[1..]).collect()
 }
 
 pub fn text(string: &Value) -> &str {

@@ -4,11 +4,11 @@
 use clap::Subcommand;
 use keyward_client::Client;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{
     Format, check_secret_output, date, errln, format_fields, print_done, print_list, print_secret,
 };
-use serde_json::{Value, json};
+use keyward_terminal::row;
+use keyward_terminal::{Failure, fields};
 
 /// The commands of `keyward access-key`.
 #[derive(Subcommand)]
@@ -92,8 +92,7 @@ pub async fn create(
     let request = v1::CreateAccessKeyRequest { arn, local };
     let created = client.call(request).await?;
     let id = created.access_key_id;
-    let fields =
-        [("AccessKeyId", json!(id)), ("SecretAccessKey", json!(created.secret_access_key))];
+    let fields = fields![AccessKeyId = id, SecretAccessKey = created.secret_access_key];
     print_secret(
         &format_fields(format, &fields),
         &format!(
@@ -123,20 +122,18 @@ async fn list(client: &Client, format: Format, arn: Option<String>) -> Result<()
     let mut keys = all_access_keys(client, arn).await?;
     keys.sort_by(|a, b| (&a.arn, &a.access_key_id).cmp(&(&b.arn, &b.access_key_id)));
     let row = |key: &v1::AccessKey| {
-        vec![
-            json!(key.access_key_id),
-            json!(key.arn),
-            json!(key.status),
-            json!(key.home_region.as_deref().unwrap_or("local")),
-            json!(date(key.creation_date.as_ref())),
-            json!(key.last_used_date.as_ref().map(|used| date(Some(used)))),
-            json!(key.end_reason),
+        row![
+            AccessKeyId = key.access_key_id,
+            Arn = key.arn,
+            Status = key.status,
+            HomeRegion = key.home_region.as_deref().unwrap_or("local"),
+            CreationDate = date(key.creation_date.as_ref()),
+            LastUsedDate = key.last_used_date.as_ref().map(|used| date(Some(used))),
+            EndReason = key.end_reason
         ]
     };
-    let rows: Vec<Vec<Value>> = keys.iter().map(row).collect();
-    let columns =
-        ["AccessKeyId", "Arn", "Status", "HomeRegion", "CreationDate", "LastUsedDate", "EndReason"];
-    print_list(format, "AccessKeys", &columns, &rows);
+    let rows: Vec<_> = keys.iter().map(row).collect();
+    print_list(format, "AccessKeys", &rows);
     errln!(
         "note: LastUsedDate does not cover other Regions, web identities, the last minute, or the \
          minute before a node crashed. `keyward audit query --principal` has every call"

@@ -6,8 +6,7 @@ use keyward_client::{CallError, Client, ClientConfig, Retry, region_independent_
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_list};
-use keyward_terminal::{Exit, Failure, pem};
-use serde_json::{Value, json};
+use keyward_terminal::{Exit, Failure, pem, row};
 
 use super::regions;
 
@@ -23,11 +22,11 @@ struct RegionReport {
 
 /// Prints the reports. Fails if a Region has not applied the change.
 fn print_reports(format: Format, reports: &[RegionReport], next: &str) -> Result<(), Failure> {
-    let rows: Vec<Vec<Value>> = reports
+    let rows: Vec<_> = reports
         .iter()
-        .map(|report| vec![json!(report.region), json!(report.done), json!(report.result)])
+        .map(|report| row![Region = report.region, Done = report.done, Report = report.result])
         .collect();
-    print_list(format, "Regions", &["Region", "Done", "Report"], &rows);
+    print_list(format, "Regions", &rows);
     let pending: Vec<&str> =
         reports.iter().filter(|report| !report.done).map(|report| report.region.as_str()).collect();
     if pending.is_empty() {

@@ -7,8 +7,7 @@ use clap::Subcommand;
 use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, outln, print_list};
-use keyward_terminal::{Failure, pem};
-use serde_json::{Value, json};
+use keyward_terminal::{Columns, Failure, Row, pem, row};
 
 use super::principals::WaitArgs;
 
@@ -65,13 +64,8 @@ pub async fn authority(
         AuthorityCommand::List => {
             let request = v1::ListAuthoritiesRequest {};
             let response = client.call(request).await?;
-            let rows: Vec<Vec<Value>> = response.authorities.iter().map(row).collect();
-            print_list(
-                format,
-                "Authorities",
-                &["Fingerprint", "Subject", "NotAfter", "Home", "State"],
-                &rows,
-            );
+            let rows: Vec<_> = response.authorities.iter().map(row).collect();
+            print_list(format, "Authorities", &rows);
             Ok(())
         }
         AuthorityCommand::Remove { fingerprint, wait } => {
@@ -82,12 +76,12 @@ pub async fn authority(
     }
 }
 
-fn row(authority: &v1::OutsideAuthority) -> Vec<Value> {
-    vec![
-        json!(authority.fingerprint),
-        json!(authority.subject),
-        json!(date(authority.not_after.as_ref())),
-        json!(authority.home_region.as_deref().unwrap_or("here")),
-        json!(if authority.trusted { "trusted" } else { "removed" }),
+fn row(authority: &v1::OutsideAuthority) -> Row<impl Columns + use<>> {
+    row![
+        Fingerprint = authority.fingerprint,
+        Subject = authority.subject,
+        NotAfter = date(authority.not_after.as_ref()),
+        Home = authority.home_region.as_deref().unwrap_or("here"),
+        State = if authority.trusted { "trusted" } else { "removed" }
     ]
 }

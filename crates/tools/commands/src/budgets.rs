@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 use keyward_client::Client;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, print_done, print_list};
+use keyward_terminal::{Failure, row};
 use serde_json::json;
 
 /// The commands of `keyward quota budget`.
@@ -95,16 +95,16 @@ async fn list(client: &Client, format: Format, account: Option<String>) -> Resul
         Format::Table => json!(format!("{:.1} MiB", bytes as f64 / f64::from(1 << 20))),
     };
     let row = |budget: &v1::Budget| {
-        vec![
-            json!(budget.scope),
-            json!(budget.account),
-            json!(budget.used_bytes.map(size)),
-            size(budget.limit_bytes),
-            json!(budget.is_default),
+        row![
+            Scope = budget.scope,
+            Account = budget.account,
+            Used = budget.used_bytes.map(size),
+            Limit = size(budget.limit_bytes),
+            Default = budget.is_default
         ]
     };
     let rows: Vec<_> = listed.budgets.iter().map(row).collect();
-    print_list(format, "Budgets", &["Scope", "Account", "Used", "Limit", "Default"], &rows);
+    print_list(format, "Budgets", &rows);
     if listed.omitted_accounts > 0 {
         errln!("{} emptier accounts are not shown: use --account", listed.omitted_accounts);
     }

@@ -6,7 +6,7 @@ use keyward_authority::{requested_key_sha256, signing_request, signing_request_f
 use keyward_client::DetailedError;
 use keyward_input::{Input, Kind};
 use keyward_terminal::output::{Format, print_fields};
-use keyward_terminal::{Failure, NewFile, pem};
+use keyward_terminal::{Failure, NewFile, fields, pem};
 use serde_json::json;
 use zeroize::Zeroizing;
 
@@ -99,6 +99,6 @@ pub fn write_request(prefix: &Path, format: Format) -> Result<(), Failure> {
     files.0.write(pem::encode("PRIVATE KEY", &key).as_bytes())?;
     files.1.write(pem::encode("CERTIFICATE REQUEST", &request).as_bytes())?;
     let [key, request] = [key_path, request_path].map(|path| json!(path.display().to_string()));
-    print_fields(format, &[("Key", key), ("Request", request), ("PublicKeySha256", json!(sha256))]);
+    print_fields(format, &fields![Key = key, Request = request, PublicKeySha256 = sha256]);
     Ok(())
 }

@@ -10,8 +10,7 @@ use keyward_input::{Input, Kind};
 use keyward_model::Timestamp;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, print_list};
-use keyward_terminal::{AtomicFile, ConnectArgs, Failure, pem, replace_file};
-use serde_json::{Value, json};
+use keyward_terminal::{AtomicFile, ConnectArgs, Failure, pem, replace_file, row};
 use zeroize::Zeroizing;
 
 /// The commands of `keyward certificate`.
@@ -64,13 +63,15 @@ pub async fn certificate(
         [(&connect.cert, connect.config()), (&connect.operator_cert, connect.operator_config())];
     for (path, config) in pairs {
         let Some(path) = path else { continue };
-        rows.push(renew(connect, path, config?, (force, valid)).await?);
+        let (is_renewed, not_after) = renew(connect, path, config?, (force, valid)).await?;
+        let at = prost_types::Timestamp { seconds: not_after.0.div_euclid(1000), nanos: 0 };
+        rows.push(row![File = path, Renewed = is_renewed, NotAfter = date(Some(&at))]);
     }
     if rows.is_empty() {
         return Err(Failure::usage("no certificate is given")
             .next("pass it with --cert and --key (KEYWARD_CERT, KEYWARD_KEY)"));
     }
-    print_list(format, "Certificates", &["File", "Renewed", "NotAfter"], &rows);
+    print_list(format, "Certificates", &rows);
     Ok(())
 }
 
@@ -92,9 +93,9 @@ pub async fn keep_credentials_valid(
         _ => (connect.cert.as_ref(), connect.config()?),
     };
     let (Some(path), Some(ca)) = (path, &connect.ca) else { return Ok(false) };
-    let row = renew(connect, path, config, (false, None)).await?;
+    let (is_renewed, _) = renew(connect, path, config, (false, None)).await?;
     follow_authority(ca, authority)?;
-    Ok(row.contains(&json!(true)))
+    Ok(is_renewed)
 }
 
 /// Replaces the content of a CA file, unless it has the Region's authority.
@@ -130,23 +131,19 @@ pub fn lifetime_ms((not_before, not_after): (Timestamp, Timestamp)) -> i64 {
     (not_after.0 - not_before.0 - CERTIFICATE_BACKDATED_MS).max(1000)
 }
 
-/// Renews a certificate if that is due. Returns its file, whether it was renewed, and its expiry.
+/// Renews a certificate if that is due. Returns whether it was renewed, and its expiry.
 async fn renew(
     connect: &ConnectArgs,
     path: &Path,
     config: ClientConfig,
     (force, valid): (bool, Option<u32>),
-) -> Result<Vec<Value>, Failure> {
+) -> Result<(bool, Timestamp), Failure> {
     let no_certificate = || Failure::new(format!("{} holds no certificate", path.display()));
     let (not_before, not_after) = validity_of(&config.certificate).ok_or_else(no_certificate)?;
     let now = Timestamp(RealEnv.wall_now_ms());
     let life = lifetime_ms((not_before, not_after));
-    let shown = |time: Timestamp| {
-        let at = prost_types::Timestamp { seconds: time.0.div_euclid(1000), nanos: 0 };
-        json!(date(Some(&at)))
-    };
     if !force && not_after.0 - now.0 > life / 3 {
-        return Ok(vec![json!(path), json!(false), shown(not_after)]);
+        return Ok((false, not_after));
     }
     let key = Input::memory("the private key", &config.private_key, Kind::PEM)?.private_key()?.der;
     let request = keyward_authority::signing_request_for(&key).map_err(Failure::from_error)?;
@@ -191,5 +188,5 @@ async fn renew(
         })?;
     }
     let not_after = renewed.not_after.map_or(0, |at| at.seconds * 1000);
-    Ok(vec![json!(path), json!(true), shown(Timestamp(not_after))])
+    Ok((true, Timestamp(not_after)))
 }

@@ -12,8 +12,7 @@ use clap::Args;
 use keyward_client::{Client, DetailedError};
 use keyward_env::BoxFuture;
 use keyward_terminal::output::{Format, outln, print_json};
-use keyward_terminal::{ConnectArgs, Failure, NewFile, with_spinner};
-use serde_json::{Value, json};
+use keyward_terminal::{ConnectArgs, Failure, Fields, NewFile, fields, with_spinner};
 
 use checks::Limits;
 use facts::Facts;
@@ -66,7 +65,7 @@ pub async fn diagnose(
     let findings = checks::all(&facts, limits);
     let report = report(&facts, &findings);
     if let Some(file) = file {
-        file.write(&archive::pack(&report, &facts, node_files)?)?;
+        file.write(&archive::pack(&report.clone().into(), &facts, node_files)?)?;
     } else if let Err(error) = &facts.status {
         // No check is possible, and the error has the right exit status and advice.
         return Err(error.clone().into());
@@ -99,19 +98,19 @@ pub fn findings(client: &Client) -> BoxFuture<'_, Result<Vec<Finding>, DetailedE
     })
 }
 
-fn report(facts: &Facts, findings: &[Finding]) -> Value {
+fn report(facts: &Facts, findings: &[Finding]) -> Fields {
     let object = |finding: &Finding| {
-        json!({
-            "Check": finding.check,
-            "Result": finding.severity.name(),
-            "Detail": finding.detail,
-            "Next": finding.next,
-        })
+        fields![
+            Check = finding.check,
+            Result = finding.severity.name(),
+            Detail = finding.detail,
+            Next = finding.next
+        ]
     };
-    json!({
-        "Region": facts.status.as_ref().ok().map(|status| &status.region),
-        "Findings": findings.iter().map(object).collect::<Vec<_>>(),
-    })
+    fields![
+        Region = facts.status.as_ref().ok().map(|status| &status.region),
+        Findings = findings.iter().map(object).collect::<Vec<_>>()
+    ]
 }
 
 fn print_finding(finding: &Finding) {

@@ -6,13 +6,10 @@ use clap::{Args, Subcommand};
 use keyward_client::Client;
 use keyward_load::parse_duration;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::{Columns, Failure, Row, row};
 
 use crate::fetch_status;
-
-const COLUMNS: [&str; 3] = ["Id", "Expires", "Description"];
 
 /// The commands of `keyward fault`.
 #[derive(Subcommand)]
@@ -125,8 +122,8 @@ pub async fn clear(operator: &Client, id: Option<String>) -> Result<u64, Failure
     Ok(cleared.await?.cleared)
 }
 
-pub fn to_json(rule: &v1::FaultRule) -> Value {
-    json!({"Id": rule.id, "Expires": date(rule.expires.as_ref()), "Description": rule.description})
+pub fn row(rule: &v1::FaultRule) -> Row<impl Columns + use<>> {
+    row![Id = rule.id, Expires = date(rule.expires.as_ref()), Description = rule.description]
 }
 
 pub fn describe(rule: &v1::FaultRule) -> String {
@@ -141,15 +138,10 @@ pub fn describe(rule: &v1::FaultRule) -> String {
 impl FaultRuleCommand {
     pub async fn run(self, operator: &Client, format: Format) -> Result<(), Failure> {
         match self {
-            Self::Add(args) => {
-                let rule = to_json(&args.add(operator).await?);
-                print_fields(format, &COLUMNS.map(|name| (name, rule[name].clone())));
-            }
+            Self::Add(args) => print_fields(format, &row(&args.add(operator).await?)),
             Self::List => {
                 let rules = fetch_status(operator).await?.fault_rules;
-                let row = |rule: Value| COLUMNS.map(|name| rule[name].clone()).to_vec();
-                let rows: Vec<_> = rules.iter().map(to_json).map(row).collect();
-                print_list(format, "FaultRules", &COLUMNS, &rows);
+                print_list(format, "FaultRules", &Vec::from_iter(rules.iter().map(row)));
             }
             Self::Clear { id } => {
                 print_done(format, &format!("cleared {} rule(s)", clear(operator, id).await?))

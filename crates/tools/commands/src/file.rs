@@ -17,7 +17,7 @@ use keyward_client::{Client, DetailedError, region_independent_key_id};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{self, Format, errln, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, progress};
+use keyward_terminal::{ConnectArgs, Failure, fields, progress};
 use rustix::fs::{AtFlags, CWD, OFlags};
 use serde_json::json;
 use tokio::runtime::Handle;
@@ -351,12 +351,12 @@ pub async fn file(
     if !to_stdout {
         print_fields(
             format,
-            &[
-                ("File", json!(target.display().to_string())),
-                ("KeyArn", json!(summary.key_arn)),
-                ("Suite", json!(summary.suite.to_string())),
-                ("PlaintextBytes", json!(summary.plaintext_bytes)),
-                ("MessageBytes", json!(summary.message_bytes)),
+            &fields![
+                File = target.display().to_string(),
+                KeyArn = summary.key_arn,
+                Suite = summary.suite.to_string(),
+                PlaintextBytes = summary.plaintext_bytes,
+                MessageBytes = summary.message_bytes
             ],
         );
     }
@@ -384,12 +384,12 @@ fn print_header(input: &Path, format: Format) -> Result<(), Failure> {
         .collect();
     print_fields(
         format,
-        &[
-            ("Suite", json!(format!("{} {}", header.suite, header.suite.name()))),
-            ("MessageId", json!(hex::encode(header.message_id))),
-            ("EncryptionContext", json!(header.context)),
-            ("DataKeysOf", json!(keys)),
-            ("FrameLength", json!(header.frame_length)),
+        &fields![
+            Suite = format!("{} {}", header.suite, header.suite.name()),
+            MessageId = hex::encode(header.message_id),
+            EncryptionContext = header.context,
+            DataKeysOf = keys,
+            FrameLength = header.frame_length
         ],
     );
     Ok(())

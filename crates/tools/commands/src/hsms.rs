@@ -7,9 +7,10 @@ use keyward_authority::fingerprint;
 use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
-use keyward_terminal::Failure;
-use keyward_terminal::output::{Format, date, errln, outln, print_done, print_json, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::output::{
+    Format, date, errln, outln, print_columns, print_done, print_json, print_rows,
+};
+use keyward_terminal::{Columns, Failure, Fields, Row, fields, row};
 
 /// The commands of `keyward hsm`.
 #[derive(Subcommand)]
@@ -167,69 +168,66 @@ async fn update(client: &Client, format: Format, args: UpdateArgs) -> Result<(),
 async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let request = v1::ListHsmsRequest {};
     let all = client.call(request).await?;
-    let hsms: Vec<_> = all.hsms.iter().map(hsm_json).collect();
-    let stores: Vec<_> = all.stores.iter().map(store_json).collect();
+    let hsms: Vec<_> = all.hsms.iter().map(hsm_fields).collect();
+    let stores: Vec<_> = all.stores.iter().map(store_fields).collect();
     if matches!(format, Format::Json) {
-        print_json(json!({ "Hsms": hsms, "KeyStores": stores }));
+        print_json(fields![Hsms = hsms, KeyStores = stores]);
         return Ok(());
     }
-    print_table(&["ClusterId", "Module", "Label", "Serial", "Accounts", "CustomKeyStoreId"], &hsms);
+    print_columns(
+        &["ClusterId", "Module", "Label", "Serial", "Accounts", "CustomKeyStoreId"],
+        &hsms,
+    );
     if !stores.is_empty() {
         outln!("");
         let columns = ["CustomKeyStoreId", "Account", "Name", "Target", "ConnectionState", "Keys"];
-        print_table(&columns, &stores);
+        print_columns(&columns, &stores);
     }
     let findings = findings(&all);
     if !findings.is_empty() {
         outln!("");
-        print_list(format, "", &["Where", "Finding"], &findings);
+        print_rows(&findings);
     }
     Ok(())
 }
 
-fn print_table(columns: &[&str], objects: &[Value]) {
-    let row = |object: &Value| columns.iter().map(|column| object[column].clone()).collect();
-    print_list(Format::Table, "", columns, &objects.iter().map(row).collect::<Vec<_>>());
-}
-
-fn hsm_json(hsm: &v1::Hsm) -> Value {
+fn hsm_fields(hsm: &v1::Hsm) -> Fields {
     let keys = hsm.keys_to_destroy.iter();
-    let keys = keys.map(|key| json!({ "KeyArn": key.key_arn, "Since": date(key.since.as_ref()) }));
-    json!({
-        "ClusterId": hsm.cluster_id,
-        "Module": hsm.module,
-        "Label": hsm.label,
-        "Serial": hsm.serial,
-        "Accounts": hsm.accounts,
-        "TrustAnchorSha256": hsm.trust_anchor_sha256,
-        "CustomKeyStoreId": hsm.custom_key_store_id,
-        "KeysToDestroy": keys.collect::<Vec<_>>(),
-        "KeysToDestroyCount": hsm.keys_to_destroy_count,
-    })
+    let keys = keys.map(|key| fields![KeyArn = key.key_arn, Since = date(key.since.as_ref())]);
+    fields![
+        ClusterId = hsm.cluster_id,
+        Module = hsm.module,
+        Label = hsm.label,
+        Serial = hsm.serial,
+        Accounts = hsm.accounts,
+        TrustAnchorSha256 = hsm.trust_anchor_sha256,
+        CustomKeyStoreId = hsm.custom_key_store_id,
+        KeysToDestroy = keys.collect::<Vec<_>>(),
+        KeysToDestroyCount = hsm.keys_to_destroy_count
+    ]
 }
 
-fn store_json(store: &v1::KeyStoreStatus) -> Value {
-    let troubles =
-        store.troubles.iter().map(|one| json!({ "Node": one.node, "Detail": one.detail }));
-    json!({
-        "CustomKeyStoreId": store.custom_key_store_id,
-        "Account": store.account,
-        "Name": store.name,
-        "Type": store.r#type,
-        "Target": store.target,
-        "ConnectionState": store.connection_state,
-        "ConnectionErrorCode": store.connection_error_code,
-        "Keys": store.keys,
-        "Troubles": troubles.collect::<Vec<_>>(),
-        "Orphans": store.orphans,
-        "OrphanCount": store.orphan_count,
-    })
+fn store_fields(store: &v1::KeyStoreStatus) -> Fields {
+    let troubles = store.troubles.iter().map(|one| fields![Node = one.node, Detail = one.detail]);
+    fields![
+        CustomKeyStoreId = store.custom_key_store_id,
+        Account = store.account,
+        Name = store.name,
+        Type = store.r#type,
+        Target = store.target,
+        ConnectionState = store.connection_state,
+        ConnectionErrorCode = store.connection_error_code,
+        Keys = store.keys,
+        Troubles = troubles.collect::<Vec<_>>(),
+        Orphans = store.orphans,
+        OrphanCount = store.orphan_count
+    ]
 }
 
 /// Returns a row for each trouble, each orphan, and each key that waits to be destroyed.
-fn findings(all: &v1::ListHsmsResponse) -> Vec<Vec<Value>> {
+fn findings(all: &v1::ListHsmsResponse) -> Vec<Row<impl Columns + use<>>> {
     let mut rows = Vec::new();
-    let mut add = |place: &str, finding: String| rows.push(vec![json!(place), json!(finding)]);
+    let mut add = |place: &str, finding: String| rows.push(row![Where = place, Finding = finding]);
     for hsm in &all.hsms {
         for key in &hsm.keys_to_destroy {
             let since = date(key.since.as_ref());

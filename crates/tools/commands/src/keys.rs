@@ -20,8 +20,10 @@ use clap::builder::PossibleValuesParser;
 use keyward_client::Client;
 use keyward_model::{KeySpec, KeyUsage, Origin};
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, date, outln, print_done, print_fields, print_list};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::output::{
+    Format, date, outln, print_columns, print_done, print_fields, print_list,
+};
+use keyward_terminal::{ConnectArgs, Failure, Fields, fields, row};
 use serde_json::{Value, json};
 
 use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};
@@ -440,13 +442,15 @@ pub async fn key(
             loop {
                 let page =
                     waiting(client.call(v1::ListKeysRequest { limit: Some(1000), marker })).await?;
-                rows.extend(page.keys.into_iter().map(|k| vec![json!(k.key_id), json!(k.key_arn)]));
+                rows.extend(
+                    page.keys.into_iter().map(|k| row![KeyId = k.key_id, KeyArn = k.key_arn]),
+                );
                 marker = page.next_marker;
                 if marker.is_none() {
                     break;
                 }
             }
-            print_list(format, "Keys", &["KeyId", "KeyArn"], &rows);
+            print_list(format, "Keys", &rows);
         }
         KeyCommand::Describe { key_id } => {
             let response =
@@ -473,14 +477,12 @@ pub async fn key(
             let response = waiting(client.call(request)).await?;
             print_fields(
                 format,
-                &[
-                    ("KeyId", json!(response.key_id)),
-                    ("KeyState", json!(response.key_state)),
-                    (
-                        "DeletionDate",
+                &fields![
+                    KeyId = response.key_id,
+                    KeyState = response.key_state,
+                    DeletionDate =
                         response.deletion_date.map_or(Value::Null, |at| json!(date(Some(&at)))),
-                    ),
-                    ("PendingWindowInDays", json!(response.pending_window_in_days)),
+                    PendingWindowInDays = response.pending_window_in_days
                 ],
             );
         }
@@ -540,12 +542,12 @@ pub async fn key(
         KeyCommand::Tags { key_id } => {
             let request = v1::ListResourceTagsRequest { key_id, limit: None, marker: None };
             let response = waiting(client.call(request)).await?;
-            let rows: Vec<Vec<Value>> = response
+            let rows: Vec<_> = response
                 .tags
                 .into_iter()
-                .map(|tag| vec![json!(tag.tag_key), json!(tag.tag_value)])
+                .map(|tag| row![TagKey = tag.tag_key, TagValue = tag.tag_value])
                 .collect();
-            print_list(format, "Tags", &["TagKey", "TagValue"], &rows);
+            print_list(format, "Tags", &rows);
         }
         KeyCommand::Reopen { key_id, file } => {
             policy::reopen(client, format, key_id, &file).await?
@@ -593,9 +595,9 @@ fn finish_dry_run(format: Format, result: Result<(), Failure>) -> Result<(), Fai
 
 /// Prints the result of a cryptographic operation. People get only the first field, so that they
 /// can redirect it to a file. The JSON output has all fields.
-fn print_result(format: Format, fields: &[(&str, Value)]) {
-    match (format, fields) {
-        (Format::Table, [(_, Value::String(first)), ..]) => outln!("{first}"),
+fn print_result(format: Format, fields: &Fields) {
+    match (format, fields.iter().next()) {
+        (Format::Table, Some((_, Value::String(first)))) => outln!("{first}"),
         _ => print_fields(format, fields),
     }
 }
@@ -605,15 +607,15 @@ async fn last_usage(client: &Client, format: Format, key_id: String) -> Result<(
     let last = response.key_last_usage.unwrap_or_default();
     print_fields(
         format,
-        &[
-            ("KeyId", json!(response.key_id)),
-            ("Operation", json!(last.operation)),
-            ("Timestamp", json!(date(last.timestamp.as_ref()))),
-            ("CloudTrailEventId", json!(last.cloud_trail_event_id)),
-            ("KmsRequestId", json!(last.kms_request_id)),
-            ("TrackingStartDate", json!(date(response.tracking_start_date.as_ref()))),
-            ("KeyCreationDate", json!(date(response.key_creation_date.as_ref()))),
-            ("NotCovered", json!(response.not_covered)),
+        &fields![
+            KeyId = response.key_id,
+            Operation = last.operation,
+            Timestamp = date(last.timestamp.as_ref()),
+            CloudTrailEventId = last.cloud_trail_event_id,
+            KmsRequestId = last.kms_request_id,
+            TrackingStartDate = date(response.tracking_start_date.as_ref()),
+            KeyCreationDate = date(response.key_creation_date.as_ref()),
+            NotCovered = response.not_covered
         ],
     );
     Ok(())
@@ -642,38 +644,30 @@ async fn rotations(client: &Client, format: Format, key_id: String) -> Result<()
     if response.rotations.iter().any(|material| material.import_state.is_some()) {
         columns.extend(["ImportState", "ValidTo", "KeyMaterialDescription"]);
     }
-    let rows: Vec<Vec<Value>> = response
-        .rotations
-        .into_iter()
-        .map(|r| {
-            let row = [
-                json!(r.key_material_id),
-                json!(r.key_material_state),
-                json!(date(r.rotation_date.as_ref())),
-                json!(r.rotation_type.unwrap_or_default()),
-                json!(r.import_state),
-                json!(date(r.valid_to.as_ref())),
-                json!(r.key_material_description.unwrap_or_default()),
-            ];
-            row[..columns.len()].to_vec()
-        })
-        .collect();
+    let rotations = Vec::from_iter(response.rotations.into_iter().map(|it| {
+        let all = fields![
+            KeyMaterialId = it.key_material_id,
+            KeyMaterialState = it.key_material_state,
+            RotationDate = date(it.rotation_date.as_ref()),
+            RotationType = it.rotation_type.unwrap_or_default(),
+            ImportState = it.import_state,
+            ValidTo = date(it.valid_to.as_ref()),
+            KeyMaterialDescription = it.key_material_description.unwrap_or_default()
+        ];
+        all.only(|name, _| columns.contains(&name))
+    }));
     if format == Format::Table {
-        print_list(format, "Rotations", &columns, &rows);
+        print_columns(&columns, &rotations);
         return Ok(());
     }
-    let rotations: Vec<Value> = rows
-        .into_iter()
-        .map(|row| Value::Object(columns.iter().map(ToString::to_string).zip(row).collect()))
-        .collect();
     let next = status.next_rotation_date.as_ref();
     print_fields(
         format,
-        &[
-            ("KeyRotationEnabled", json!(status.key_rotation_enabled)),
-            ("RotationPeriodInDays", json!(status.rotation_period_in_days)),
-            ("NextRotationDate", json!(next.map(|at| date(Some(at))))),
-            ("Rotations", json!(rotations)),
+        &fields![
+            KeyRotationEnabled = status.key_rotation_enabled,
+            RotationPeriodInDays = status.rotation_period_in_days,
+            NextRotationDate = next.map(|at| date(Some(at))),
+            Rotations = rotations
         ],
     );
     Ok(())

@@ -8,10 +8,9 @@ use clap::Subcommand;
 use keyward_client::{Client, DetailedError};
 use keyward_proto::v1;
 use keyward_terminal::output::{
-    Format, date, objects, outln, print_done, print_fields, print_list,
+    Format, date, outln, print_columns, print_done, print_fields, print_json,
 };
-use keyward_terminal::{ConnectArgs, Failure};
-use serde_json::{Value, json};
+use keyward_terminal::{ConnectArgs, Failure, Fields, fields};
 
 use super::access::PrincipalSearchArgs;
 use super::all_regions;
@@ -193,22 +192,7 @@ pub async fn principal(
             let issued = client.call(request).await.map_err(|error| files.rejected(error))?;
             print_done(format, &files.write(&issued.certificate)?);
         }
-        PrincipalCommand::List => {
-            let principals = all_principals(client).await?;
-            let mut columns = vec!["Arn", "Kinds", "State", "Home"];
-            let rows: Vec<_> = match format {
-                Format::Json => {
-                    columns.push("Certificates");
-                    let whole = |one| [row(one), vec![certificates(one)]].concat();
-                    principals.iter().map(whole).collect()
-                }
-                Format::Table => {
-                    columns.extend(["SerialNumber", "NotAfter", "Revoked"]);
-                    principals.iter().flat_map(row_of_each_certificate).collect()
-                }
-            };
-            print_list(format, "Principals", &columns, &rows);
-        }
+        PrincipalCommand::List => print_principals(format, &all_principals(client).await?),
         PrincipalCommand::Certificates { arn } => {
             let request = v1::ListCertificateFamiliesRequest { arn };
             let response = client.call(request).await?;
@@ -246,84 +230,75 @@ pub async fn all_principals(client: &Client) -> Result<Vec<v1::Principal>, Detai
     }
 }
 
-fn certificates(principal: &v1::Principal) -> Value {
-    let shown = principal.certificates.iter().map(|certificate| {
-        json!({
-            "SerialNumber": certificate.serial_number,
-            "NotAfter": date(certificate.not_after.as_ref()),
-            "Revoked": certificate.revoked,
-        })
-    });
-    Value::Array(shown.collect())
-}
-
-fn row(principal: &v1::Principal) -> Vec<Value> {
-    let state = if principal.disabled { "disabled" } else { "enabled" };
-    vec![
-        json!(principal.arn),
-        json!(principal.kinds),
-        json!(state),
-        json!(principal.home_region.as_deref().unwrap_or("here")),
-    ]
-}
-
-fn row_of_each_certificate(principal: &v1::Principal) -> Vec<Vec<Value>> {
-    let cells = |one: &v1::Certificate| {
-        vec![json!(one.serial_number), json!(date(one.not_after.as_ref())), json!(one.revoked)]
+fn certificates(all: &[v1::Certificate]) -> Vec<Fields> {
+    let shown = |one: &v1::Certificate| {
+        fields![
+            SerialNumber = one.serial_number,
+            NotAfter = date(one.not_after.as_ref()),
+            Revoked = one.revoked
+        ]
     };
-    let mut certificates: Vec<_> = principal.certificates.iter().map(cells).collect();
-    if certificates.is_empty() {
-        certificates.push(vec![Value::Null; 3]);
+    all.iter().map(shown).collect()
+}
+
+/// In a table, each certificate has a row.
+fn print_principals(format: Format, principals: &[v1::Principal]) {
+    let mut rows = Vec::new();
+    for one in principals {
+        let state = if one.disabled { "disabled" } else { "enabled" };
+        let own = fields![
+            Arn = one.arn,
+            Kinds = one.kinds,
+            State = state,
+            Home = one.home_region.as_deref().unwrap_or("here")
+        ];
+        match (format, certificates(&one.certificates)) {
+            (Format::Json, all) => rows.push(own.and(fields![Certificates = all])),
+            (Format::Table, all) if all.is_empty() => rows.push(own),
+            (Format::Table, all) => rows.extend(all.into_iter().map(|it| own.clone().and(it))),
+        }
     }
-    certificates.into_iter().map(|cells| [row(principal), cells].concat()).collect()
+    match format {
+        Format::Json => print_json(fields![Principals = rows]),
+        Format::Table => print_columns(
+            &["Arn", "Kinds", "State", "Home", "SerialNumber", "NotAfter", "Revoked"],
+            &rows,
+        ),
+    }
 }
 
 fn print_principal(format: Format, principal: &v1::Principal) {
     print_fields(
         format,
-        &[
-            ("Arn", json!(principal.arn)),
-            ("Kinds", json!(principal.kinds)),
-            ("Disabled", json!(principal.disabled)),
-            ("Certificates", certificates(principal)),
+        &fields![
+            Arn = principal.arn,
+            Kinds = principal.kinds,
+            Disabled = principal.disabled,
+            Certificates = certificates(&principal.certificates)
         ],
     );
 }
 
 fn print_families(format: Format, families: &[v1::CertificateFamily]) {
-    let columns = ["SerialNumber", "NotAfter", "Revoked"];
-    let certificates = |family: &v1::CertificateFamily| -> Vec<Vec<Value>> {
-        let row = |one: &v1::Certificate| {
-            vec![json!(one.serial_number), json!(date(one.not_after.as_ref())), json!(one.revoked)]
-        };
-        family.certificates.iter().map(row).collect()
-    };
-    let origin = |family: &v1::CertificateFamily| {
-        let issued = family.issue_date.as_ref().map(|at| date(Some(at)));
-        vec![
-            json!(family.serial_number),
-            json!(family.issued_by),
-            json!(issued),
-            json!(family.holders),
-        ]
-    };
     let mut rows = Vec::new();
-    for family in families {
-        let (origin, certificates) = (origin(family), certificates(family));
-        match format {
-            Format::Json => {
-                rows.push([origin, vec![json!(objects(&columns, &certificates))]].concat())
+    for one in families {
+        let issued = one.issue_date.as_ref().map(|at| date(Some(at)));
+        let origin = fields![IssuedBy = one.issued_by, Issued = issued, Holders = one.holders];
+        match (format, certificates(&one.certificates)) {
+            (Format::Json, all) => {
+                rows.push(origin.and(fields![SerialNumber = one.serial_number, Certificates = all]))
             }
-            Format::Table => {
-                rows.extend(certificates.into_iter().map(|one| [one, origin.clone()].concat()));
+            (Format::Table, all) => {
+                let origin = origin.and(fields![Family = one.serial_number]);
+                rows.extend(all.into_iter().map(|it| it.and(origin.clone())));
             }
         }
     }
-    let columns: &[&str] = match format {
-        Format::Json => &["SerialNumber", "IssuedBy", "Issued", "Holders", "Certificates"],
-        Format::Table => {
-            &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued", "Holders"]
-        }
-    };
-    print_list(format, "Families", columns, &rows);
+    match format {
+        Format::Json => print_json(fields![Families = rows]),
+        Format::Table => print_columns(
+            &["SerialNumber", "NotAfter", "Revoked", "Family", "IssuedBy", "Issued", "Holders"],
+            &rows,
+        ),
+    }
 }

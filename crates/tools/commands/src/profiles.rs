@@ -7,9 +7,8 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use keyward_input::{Input, Kind};
 use keyward_terminal::output::{print_done, print_list};
-use keyward_terminal::{ConnectArgs, Failure, has_option, replace_file};
+use keyward_terminal::{ConnectArgs, Failure, has_option, replace_file, row};
 use serde::{Deserialize, Serialize};
-use serde_json::json;
 
 /// The commands of `keyward profile`.
 #[derive(Subcommand)]
@@ -153,21 +152,16 @@ impl ProfileCommand {
                         let it = read(&entry.path())?;
                         rows.insert(
                             name.to_owned(),
-                            vec![
-                                json!(name),
-                                json!(it.endpoints),
-                                json!(it.cert),
-                                json!(it.operator_cert),
+                            row![
+                                Name = name,
+                                Endpoints = it.endpoints,
+                                Cert = it.cert,
+                                OperatorCert = it.operator_cert
                             ],
                         );
                     }
                 }
-                print_list(
-                    connect.output,
-                    "Profiles",
-                    &["Name", "Endpoints", "Cert", "OperatorCert"],
-                    &Vec::from_iter(rows.into_values()),
-                );
+                print_list(connect.output, "Profiles", &Vec::from_iter(rows.into_values()));
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use keyward_fit::{FitReport, Quotas, Verdict, WhatIf};
 use keyward_load::{parse_duration, parse_percent};
 use keyward_proto::v1;
 use keyward_quota::{Limit, Profile, Quota, QuotaName, Scope};
-use keyward_terminal::output::{Format, outln, print_list};
+use keyward_terminal::output::{Format, outln, print_table};
 use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use serde_json::Value;
 
@@ -138,7 +138,7 @@ fn print_tables(report: &FitReport) {
             .into_iter()
             .map(|row| row.into_iter().map(Value::from).collect())
             .collect();
-        print_list(Format::Table, "", section.columns, &rows);
+        print_table(section.columns, &rows);
         outln!("");
     }
     report.notes.iter().for_each(|note| outln!("Note: {note}"));

@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, print_done, print_fields, print_list};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::{Columns, ConnectArgs, Failure, Row, fields, row};
 use serde_json::{Value, json};
 
 use crate::budgets::{BudgetCommand, budget};
@@ -199,7 +199,7 @@ pub async fn quota(
         }
         QuotaCommand::List => {
             let rows: Vec<_> = list_quotas(&connect.operator()?).await?.iter().map(row).collect();
-            print_list(format, "Quotas", &["Scope", "Covers", "Limits", "Burst", "Profile"], &rows);
+            print_list(format, "Quotas", &rows);
         }
         QuotaCommand::Delete { name } => {
             let request = v1::DeleteQuotaRequest { name: Some(name.to_proto()) };
@@ -216,9 +216,11 @@ pub async fn quota(
             let rows: Vec<_> = listed
                 .profiles
                 .into_iter()
-                .map(|p| vec![json!(p.name), json!(p.symmetric_per_second), json!(p.as_of)])
+                .map(|p| {
+                    row![Name = p.name, SymmetricPerSecond = p.symmetric_per_second, AsOf = p.as_of]
+                })
                 .collect();
-            print_list(format, "Profiles", &["Name", "SymmetricPerSecond", "AsOf"], &rows);
+            print_list(format, "Profiles", &rows);
         }
         QuotaCommand::Profile(ProfileCommand::Apply { profile }) => {
             let request = v1::ApplyQuotaProfileRequest { profile: profile.clone() };
@@ -247,22 +249,20 @@ async fn print_usage(client: &Client, format: Format) -> Result<(), Failure> {
     let mut rows = Vec::new();
     for bucket in fetch_usage(client).await?.buckets {
         for node in &bucket.nodes {
-            rows.push(vec![
-                json!(bucket.holder),
-                covers(bucket.quota.as_ref()),
-                json!(bucket.limit.as_ref().map(limit_text)),
-                json!(bucket.used),
-                json!(node.node_id),
-                json!(node.share),
-                json!(node.tokens),
-                json!(node.admitted),
-                json!(node.throttled),
+            rows.push(row![
+                Holder = bucket.holder,
+                Covers = covers(bucket.quota.as_ref()),
+                Limit = bucket.limit.as_ref().map(limit_text),
+                Used = bucket.used,
+                Node = node.node_id,
+                Share = node.share,
+                Tokens = node.tokens,
+                Admitted = node.admitted,
+                Throttled = node.throttled
             ]);
         }
     }
-    let columns =
-        ["Holder", "Covers", "Limit", "Used", "Node", "Share", "Tokens", "Admitted", "Throttled"];
-    print_list(format, "Usage", &columns, &rows);
+    print_list(format, "Usage", &rows);
     Ok(())
 }
 
@@ -273,13 +273,13 @@ async fn print_plan(client: &Client, format: Format) -> Result<(), Failure> {
     for bucket in fetch_usage(client).await?.buckets {
         let limit = json!(bucket.limit.as_ref().map(limit_text));
         let mut row = |lost: Value, at_once: u64, later: u64| {
-            rows.push(vec![
-                json!(bucket.holder),
-                covers(bucket.quota.as_ref()),
-                limit.clone(),
-                lost,
-                json!(at_once),
-                json!(later),
+            rows.push(row![
+                Holder = bucket.holder,
+                Covers = covers(bucket.quota.as_ref()),
+                Limit = limit.clone(),
+                Without = lost,
+                AtOnce = at_once,
+                AfterLease = later
             ]);
         };
         for line in &bucket.without {
@@ -287,12 +287,7 @@ async fn print_plan(client: &Client, format: Format) -> Result<(), Failure> {
         }
         row(json!("this Region"), 0, 0);
     }
-    print_list(
-        format,
-        "Plan",
-        &["Holder", "Covers", "Limit", "Without", "AtOnce", "AfterLease"],
-        &rows,
-    );
+    print_list(format, "Plan", &rows);
     Ok(())
 }
 
@@ -319,21 +314,27 @@ fn limits(quota: &v1::Quota) -> Value {
     json!(quota.limits.iter().map(limit_text).collect::<Vec<_>>())
 }
 
-fn row(quota: &v1::Quota) -> Vec<Value> {
+fn row(quota: &v1::Quota) -> Row<impl Columns + use<>> {
     let name = quota.name.as_ref();
-    vec![json!(text(name)), covers(name), limits(quota), burst(quota), json!(quota.profile)]
+    row![
+        Scope = text(name),
+        Covers = covers(name),
+        Limits = limits(quota),
+        Burst = burst(quota),
+        Profile = quota.profile
+    ]
 }
 
 fn print_quota(format: Format, quota: &v1::Quota) {
     let name = quota.name.as_ref();
     print_fields(
         format,
-        &[
-            ("Scope", json!(text(name))),
-            ("Covers", covers(name)),
-            ("Limits", limits(quota)),
-            ("Burst", burst(quota)),
-            ("Profile", json!(quota.profile)),
+        &fields![
+            Scope = text(name),
+            Covers = covers(name),
+            Limits = limits(quota),
+            Burst = burst(quota),
+            Profile = quota.profile
         ],
     );
 }

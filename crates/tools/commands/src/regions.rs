@@ -11,8 +11,8 @@ use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind, TokenFormat};
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, errln, outln, print_done, print_fields, print_list};
+use keyward_terminal::{Failure, fields, row};
 use prost::Message;
 use serde_json::{Value, json};
 
@@ -256,12 +256,12 @@ pub async fn region(
             match format {
                 Format::Json => print_fields(
                     format,
-                    &[
-                        ("Region", json!(response.region)),
-                        ("RegionId", json!(response.region_id)),
-                        ("Fingerprint", json!(fingerprint(&bundle))),
-                        ("Endpoints", json!(bundle.endpoints)),
-                        ("Card", json!(encode_bundle(&bundle))),
+                    &fields![
+                        Region = response.region,
+                        RegionId = response.region_id,
+                        Fingerprint = fingerprint(&bundle),
+                        Endpoints = bundle.endpoints,
+                        Card = encode_bundle(&bundle)
                     ],
                 ),
                 // Only the peer bundle goes to standard output, so that it can be piped.
@@ -294,12 +294,12 @@ pub async fn region(
             }
             let exposed = added.access_keys_to_replace.as_ref();
             if format == Format::Json {
-                let mut fields = vec![
-                    ("Region", json!(added.region)),
-                    ("RegionId", json!(added.region_id)),
-                    ("Fingerprint", json!(authority_fingerprint)),
+                let mut fields = fields![
+                    Region = added.region,
+                    RegionId = added.region_id,
+                    Fingerprint = authority_fingerprint
                 ];
-                fields.extend(trust.iter().flat_map(|trust| trust::fields(Some(trust), exposed)));
+                fields.extend(trust.iter().map(|trust| trust::fields(Some(trust), exposed)));
                 print_fields(format, &fields);
                 return Ok(());
             }
@@ -333,7 +333,7 @@ pub async fn region(
             let request = v1::PromoteRegionRequest { lost: lost.clone(), force };
             let promoted = client.call(request).await?;
             match format {
-                Format::Json => print_fields(format, &[("Keys", json!(promoted.keys))]),
+                Format::Json => print_fields(format, &fields![Keys = promoted.keys]),
                 Format::Table => outln!(
                     "{} keys whose primary was in {lost} now have it here. {lost} steps down when \
                      it comes back. The changes that it had not shipped are then in its `keyward \
@@ -377,7 +377,7 @@ pub async fn region(
             let request = v1::ReconcileRequest { key_id: key, decision: chosen, epoch };
             let decided = client.call(request).await?;
             match decided.separate_key_id {
-                Some(new_key_id) => print_fields(format, &[("KeyId", json!(new_key_id))]),
+                Some(new_key_id) => print_fields(format, &fields![KeyId = new_key_id]),
                 None => print_done(format, &format!("{key_id}: {decision}")),
             }
         }
@@ -392,7 +392,7 @@ async fn fail_over(client: &Client, format: Format, to: String, wait: u64) -> Re
     let offered = client.call(request).await?.keys;
     if status(client, None).await?.region == to {
         match format {
-            Format::Json => print_fields(format, &[("Withdrawn", json!(offered))]),
+            Format::Json => print_fields(format, &fields![Withdrawn = offered]),
             Format::Table => {
                 outln!("{offered} offers were withdrawn: these primaries stay in {to}")
             }
@@ -409,10 +409,9 @@ async fn fail_over(client: &Client, format: Format, to: String, wait: u64) -> Re
             bar.finish_and_clear();
             let took = (RealEnv.boot_now() - began).as_secs_f64();
             match format {
-                Format::Json => print_fields(
-                    format,
-                    &[("Offered", json!(offered)), ("Left", json!(left)), ("Seconds", json!(took))],
-                ),
+                Format::Json => {
+                    print_fields(format, &fields![Offered = offered, Left = left, Seconds = took])
+                }
                 Format::Table if left == 0 => {
                     outln!(
                         "{offered} keys now have their primary in {to}, after {took:.1} s; nothing \
@@ -439,43 +438,40 @@ fn seconds(milliseconds: Option<u64>) -> Value {
 
 fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
     if format == Format::Json {
-        let links: Vec<Value> = status
+        let links: Vec<_> = status
             .links
             .iter()
             .map(|link| {
                 let (trust, exposed) = (link.trust.as_ref(), link.access_keys_to_replace.as_ref());
-                let mut fields = json!({
-                    "Region": link.region,
-                    "Endpoints": link.endpoints,
-                    "HeardMilliseconds": link.last_contact_milliseconds,
-                    "PulledMilliseconds": link.last_pull_milliseconds,
-                    "Failing": link.failing,
-                    "Behind": link.behind,
-                    "BehindMilliseconds": link.behind_milliseconds,
-                    "Unshipped": link.unshipped,
-                    "UnshippedMilliseconds": link.unshipped_milliseconds,
-                    "Primaries": link.primaries,
-                    "HasChange": link.has_change,
-                    "LinkVersion": link.link_version.max(VERSION_OF_0_1_0),
-                    "Warning": trust::warning(&link.region, trust, exposed),
-                });
-                for (name, value) in trust::fields(trust, exposed) {
-                    fields[name] = value;
-                }
-                fields
+                let fields = fields![
+                    Region = link.region,
+                    Endpoints = link.endpoints,
+                    HeardMilliseconds = link.last_contact_milliseconds,
+                    PulledMilliseconds = link.last_pull_milliseconds,
+                    Failing = link.failing,
+                    Behind = link.behind,
+                    BehindMilliseconds = link.behind_milliseconds,
+                    Unshipped = link.unshipped,
+                    UnshippedMilliseconds = link.unshipped_milliseconds,
+                    Primaries = link.primaries,
+                    HasChange = link.has_change,
+                    LinkVersion = link.link_version.max(VERSION_OF_0_1_0),
+                    Warning = trust::warning(&link.region, trust, exposed)
+                ];
+                fields.and(trust::fields(trust, exposed))
             })
             .collect();
         print_fields(
             format,
-            &[
-                ("Region", json!(status.region)),
-                ("RegionId", json!(status.region_id)),
-                ("History", json!(status.history)),
-                ("Keys", json!(status.keys)),
-                ("Primaries", json!(status.primaries)),
-                ("Reconciliations", json!(status.reconciliations)),
-                ("Admitted", json!(status.admitted)),
-                ("Links", json!(links)),
+            &fields![
+                Region = status.region,
+                RegionId = status.region_id,
+                History = status.history,
+                Keys = status.keys,
+                Primaries = status.primaries,
+                Reconciliations = status.reconciliations,
+                Admitted = status.admitted,
+                Links = links
             ],
         );
         return;
@@ -496,7 +492,7 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
     if status.reconciliations > 0 {
         outln!("{} keys wait for a decision: keyward region report", status.reconciliations);
     }
-    let rows: Vec<Vec<Value>> = status
+    let rows: Vec<_> = status
         .links
         .iter()
         .map(|link| {
@@ -504,38 +500,26 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
                 || json!("not yet"),
                 |ms| json!(format!("{:.1} s ago", ms as f64 / 1000.0)),
             );
-            vec![
-                json!(link.region),
-                json!(link.primaries),
-                heard,
-                json!(link.behind),
-                seconds(link.behind_milliseconds),
-                json!(link.unshipped),
-                seconds(link.unshipped_milliseconds),
-                json!(match link.has_change {
+            row![
+                Region = link.region,
+                Primaries = link.primaries,
+                Heard = heard,
+                Behind = link.behind,
+                Age = seconds(link.behind_milliseconds),
+                Unshipped = link.unshipped,
+                Oldest = seconds(link.unshipped_milliseconds),
+                Change = match link.has_change {
                     None => "",
                     Some(true) => "yes",
                     Some(false) => "no",
-                }),
-                json!(link.link_version.max(VERSION_OF_0_1_0)),
-                json!(link.failing),
+                },
+                Version = link.link_version.max(VERSION_OF_0_1_0),
+                Failing = link.failing
             ]
         })
         .collect();
     outln!("");
-    let columns = [
-        "Region",
-        "Primaries",
-        "Heard",
-        "Behind",
-        "Age",
-        "Unshipped",
-        "Oldest",
-        "Change",
-        "Version",
-        "Failing",
-    ];
-    print_list(format, "Links", &columns, &rows);
+    print_list(format, "Links", &rows);
     if !rows.is_empty() {
         outln!(
             "\nBehind: changes of the other Region that have not arrived here. Unshipped: changes \
@@ -575,13 +559,13 @@ fn check_lag(status: &v1::DescribeRegionsResponse, seconds: u64) -> Result<(), F
 }
 
 fn show_report(format: Format, entries: &[v1::Reconciliation]) {
-    let rows: Vec<Vec<Value>> = entries
+    let rows: Vec<_> = entries
         .iter()
         .map(|entry| {
-            vec![
-                json!(entry.key_id),
-                json!(format!("{} {} #{}", entry.epoch, entry.epoch_region, entry.sequence)),
-                json!(format!(
+            row![
+                KeyId = entry.key_id,
+                Had = format!("{} {} #{}", entry.epoch, entry.epoch_region, entry.sequence),
+                Now = format!(
                     "{} {}{}",
                     entry.winner_epoch,
                     entry.winner_region,
@@ -589,20 +573,19 @@ fn show_report(format: Format, entries: &[v1::Reconciliation]) {
                         .winner_base_sequence
                         .map(|began| format!(" (from #{began})"))
                         .unwrap_or_default()
-                )),
-                json!(entry.key_material_id.get(..16).unwrap_or_default()),
-                json!(if entry.rotation_enabled {
+                ),
+                Material = entry.key_material_id.get(..16).unwrap_or_default(),
+                Rotation = if entry.rotation_enabled {
                     format!("every {} days", entry.rotation_period_in_days)
                 } else {
                     "off".to_owned()
-                }),
-                json!(entry.regions),
-                json!(date(entry.noticed_date.as_ref())),
+                },
+                Regions = entry.regions,
+                Noticed = date(entry.noticed_date.as_ref())
             ]
         })
         .collect();
-    let columns = ["KeyId", "Had", "Now", "Material", "Rotation", "Regions", "Noticed"];
-    print_list(format, "Reconciliations", &columns, &rows);
+    print_list(format, "Reconciliations", &rows);
     if format == Format::Table && !rows.is_empty() {
         outln!(
             "\nThis Region had acknowledged each of these changes, and a promotion elsewhere has \

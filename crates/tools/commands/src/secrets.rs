@@ -7,16 +7,12 @@ use clap::Subcommand;
 use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, date, errln, objects, outln, print_json, print_list};
-use keyward_terminal::{Failure, with_spinner};
-use serde_json::{Value, json};
+use keyward_terminal::output::{Format, date, errln, outln, print_json, print_list};
+use keyward_terminal::{Columns, Failure, Row, fields, row, with_spinner};
 
 /// How long `replace` waits for the steps that need no person. They go on without it.
 const AUTOMATIC_STEPS_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-
-const STEP_COLUMNS: [&str; 3] = ["Step", "For", "Next"];
-const EXPOSED_COLUMNS: [&str; 4] = ["Kind", "Id", "Owner", "Action"];
 
 /// The commands of `keyward secrets`.
 #[derive(Subcommand)]
@@ -118,14 +114,14 @@ async fn after_automatic_steps(client: &Client) -> Result<Option<v1::SecretRepla
     }
 }
 
-async fn exposed_rows(client: &Client) -> Result<Vec<Vec<Value>>, DetailedError> {
+async fn exposed_rows(client: &Client) -> Result<Vec<Row<impl Columns + use<>>>, DetailedError> {
     let (mut rows, mut marker) = (Vec::new(), None);
     loop {
         let request = v1::ListExposedSecretsRequest { marker };
         let page = client.call(request).await?;
         rows.extend(
             page.secrets.iter().map(|one| {
-                vec![json!(one.kind), json!(one.id), json!(one.owner), json!(one.action)]
+                row![Kind = one.kind, Id = one.id, Owner = one.owner, Action = one.action]
             }),
         );
         marker = page.next_marker;
@@ -144,7 +140,7 @@ async fn report(
     let exposed = exposed_rows(client).await?;
     let steps = last.iter().flat_map(|it| &it.open_steps);
     let steps: Vec<_> =
-        steps.map(|step| vec![json!(step.name), json!(step.subject), json!(step.next)]).collect();
+        steps.map(|step| row![Step = step.name, For = step.subject, Next = step.next]).collect();
     let began = last.map(|it| date(it.began_at.as_ref()));
     let state = match last {
         None => "none",
@@ -152,22 +148,22 @@ async fn report(
         Some(_) => "incomplete",
     };
     match (format, &began) {
-        (Format::Json, _) => print_json(json!({
-            "State": state,
-            "Number": last.map(|it| it.number),
-            "BeganAt": began,
-            "ReplacedAt": last.and_then(|it| it.replaced_at.as_ref()).map(|at| date(Some(at))),
-            "OpenSteps": objects(&STEP_COLUMNS, &steps),
-            "Exposed": objects(&EXPOSED_COLUMNS, &exposed),
-        })),
+        (Format::Json, _) => print_json(fields![
+            State = state,
+            Number = last.map(|it| it.number),
+            BeganAt = began,
+            ReplacedAt = last.and_then(|it| it.replaced_at.as_ref()).map(|at| date(Some(at))),
+            OpenSteps = steps,
+            Exposed = exposed
+        ]),
         (Format::Table, None) => outln!("The Region's secrets were never replaced."),
         (Format::Table, Some(began)) => {
             outln!("Replace these yourself. Old material still decrypts what it has encrypted.\n");
-            print_list(format, "Exposed", &EXPOSED_COLUMNS, &exposed);
+            print_list(format, "Exposed", &exposed);
             outln!("\nThe replacement of {began} is {state}.");
             if !steps.is_empty() {
                 outln!("");
-                print_list(format, "OpenSteps", &STEP_COLUMNS, &steps);
+                print_list(format, "OpenSteps", &steps);
             }
         }
     }

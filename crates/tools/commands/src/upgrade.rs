@@ -5,9 +5,8 @@ use std::io::IsTerminal;
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::{Failure, fields, row};
 
 use crate::trust_findings::TrustFindings;
 
@@ -96,28 +95,27 @@ impl Versions<'_> {
     }
 
     fn print(&self, format: Format) {
-        let columns = ["Node", "Address", "Up", "Version", "NewestRegionVersion"];
         let row = |node: &v1::NodeStatus| {
-            vec![
-                json!(node.node_id),
-                json!(node.address),
-                json!(node.reachable),
-                json!(node.version),
-                json!(Self::newest(node)),
+            row![
+                Node = node.node_id,
+                Address = node.address,
+                Up = node.reachable,
+                Version = node.version,
+                NewestRegionVersion = Self::newest(node)
             ]
         };
-        let rows: Vec<Vec<Value>> = self.0.nodes.iter().map(row).collect();
+        let rows: Vec<_> = self.0.nodes.iter().map(row).collect();
         match format {
             Format::Table => {
                 outln!("{}\n", self.summary());
-                print_list(format, "Nodes", &columns, &rows);
+                print_list(format, "Nodes", &rows);
             }
-            Format::Json => print_json(json!({
-                "RegionVersion": self.region(),
-                "AvailableRegionVersion": self.available(),
-                "UpgradePending": self.is_pending(),
-                "Nodes": keyward_terminal::output::objects(&columns, &rows),
-            })),
+            Format::Json => print_json(fields![
+                RegionVersion = self.region(),
+                AvailableRegionVersion = self.available(),
+                UpgradePending = self.is_pending(),
+                Nodes = rows
+            ]),
         }
     }
 }

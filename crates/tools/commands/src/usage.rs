@@ -3,8 +3,8 @@
 use clap::{Args, Subcommand};
 use keyward_api::actions::{calls, parameters as p};
 use keyward_model::{AccountId, Timestamp};
-use keyward_terminal::output::{Format, outln, print_list, write, write_error};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::output::{Format, outln, print_list, print_table, write, write_error};
+use keyward_terminal::{ConnectArgs, Failure, row};
 use keyward_usage::prices::{self, RequestKind};
 use keyward_usage::{Figures, Gap, GapKind, Hour, Report};
 use serde_json::{Value, json};
@@ -108,7 +108,7 @@ let nodes = json!(report.missing_nodes);
                 write(&to_csv(&report, &gaps)?).map_err(|error| write_error(&error))?
             }
             Format::Json => outln!("{:#}", json!(report)),
-            Format::Table => print_table(&self.by, &report),
+            Format::Table => print_report(&self.by, &report),
         }
         self.strictness.report(&gaps)
     }
@@ -142,7 +142,7 @@ fn dollars(amount: f64) -> String {
     if amount == 0.0 || amount >= 1.0 { format!("${amount:.2}") } else { format!("${amount:.6}") }
 }
 
-fn print_table(by: &str, report: &Report) {
+fn print_report(by: &str, report: &Report) {
     let row = |name: &str, of: &Figures| -> Vec<Value> {
         let key_months = format!("{:.3}", of.key_months);
         vec![
@@ -163,12 +163,7 @@ fn print_table(by: &str, report: &Report) {
     let heading = by[..1].to_uppercase() + &by[1..];
     let columns = [&heading, "Calls", "Denied", "Throttled", "Failed", "KeyMonths", "Cost"];
     outln!("{}, from {} to {}\n", report.region, report.since, report.until);
-    print_list(
-        Format::Table,
-        "Rows",
-        &columns,
-        &rows.chain([row("Total", total)]).collect::<Vec<_>>(),
-    );
+    print_table(&columns, &rows.chain([row("Total", total)]).collect::<Vec<_>>());
     outln!(
         "\nAWS would charge {} for keys and {} for requests (prices: {}).\nIts free tier would cover up to {}.",
         dollars(total.key_cost),
@@ -201,12 +196,7 @@ fn print_prices(format: Format) {
     let row = |(item, price, per): (&str, f64, &str)| {
         let price =
             if format == Format::Json { json!(price) } else { json!(format!("{price:.2}")) };
-        vec![item.into(), price, per.into(), prices::AS_OF.into()]
+        row![Item = item, Dollars = price, Per = per, AsOf = prices::AS_OF]
     };
-    print_list(
-        format,
-        "Prices",
-        &["Item", "Dollars", "Per", "AsOf"],
-        &all.map(row).collect::<Vec<_>>(),
-    );
+    print_list(format, "Prices", &all.map(row).collect::<Vec<_>>());
 }

@@ -4,7 +4,8 @@
 //! # Files
 //! * `connect.rs`: the options that connect a command to a Region. `session.rs`: those for a
 //!   caller without a certificate. `members.rs` remembers the nodes.
-//! * `output.rs`: all output, as tables or JSON. `failure.rs` has the errors of commands.
+//! * `output.rs`: all output, as tables or JSON, of the values in `row.rs`. `failure.rs` has the errors
+//!   of commands.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
 //! * `log.rs` and `signals.rs` are for commands that keep running. `config_file.rs` has the options that name a
@@ -29,6 +30,7 @@ pub mod output;
 pub mod pem;
 mod progress;
 pub mod prompt;
+mod row;
 mod session;
 mod signals;
 
@@ -41,5 +43,6 @@ pub use log::{LogFormat, set_log_filter, start_log};
 pub use new_file::NewFile;
 pub use old_fields::OldFields;
 pub use progress::{progress, status_line, with_spinner};
+pub use row::{Columns, Fields, Row, value};
 pub use session::{SessionArgs, has_option};
 pub use signals::{on_stop_signal, shutdown_signal};

@@ -9,9 +9,9 @@ use std::fmt::Write as _;
 use std::io::{self, IsTerminal, Write};
 use std::sync::OnceLock;
 
-use serde_json::{Map, Value, json};
+use serde_json::{Value, json};
 
-use crate::{Exit, Failure, OldFields};
+use crate::{Columns, Exit, Failure, Fields, OldFields, Row, value};
 
 /// The format of error messages.
 static ERRORS: OnceLock<Format> = OnceLock::new();
@@ -155,43 +155,46 @@ pub fn date(at: Option<&prost_types::Timestamp>) -> String {
 }
 
 /// Prints the fields of one object, in order.
-pub fn print_fields(format: Format, fields: &[(&str, Value)]) {
+pub fn print_fields(format: Format, fields: &Fields) {
     print_line(&format_fields(format, fields));
 }
 
 /// Returns the text that [`print_fields`] prints.
-pub fn format_fields(format: Format, fields: &[(&str, Value)]) -> String {
+pub fn format_fields(format: Format, fields: &Fields) -> String {
     match format {
-        Format::Json => {
-            let map: Map<String, Value> =
-                fields.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-            format_json(Value::Object(map))
-        }
+        Format::Json => format_json(value(fields)),
         Format::Table => {
             let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
-            let line = |(name, value): &(&str, Value)| format!("{name:width$}  {}", cell(value));
+            let line = |(name, value)| format!("{name:width$}  {}", cell(value));
             fields.iter().map(line).collect::<Vec<_>>().join("\n")
         }
     }
 }
 
 /// Prints a list: a table with a row for each item, or a JSON object with the array `name`.
-pub fn print_list(format: Format, name: &str, columns: &[&str], rows: &[Vec<Value>]) {
+pub fn print_list<C: Columns>(format: Format, name: &str, rows: &[Row<C>]) {
     match format {
-        Format::Json => print_json(json!({ name: objects(columns, rows) })),
-        Format::Table => print_table(columns, rows),
+        Format::Json => print_json(json!({ name: rows })),
+        Format::Table => print_rows(rows),
     }
 }
 
-/// Returns a JSON object for each row.
-pub fn objects(columns: &[&str], rows: &[Vec<Value>]) -> Vec<Value> {
-    let object = |row: &Vec<Value>| {
-        Value::Object(columns.iter().zip(row).map(|(c, v)| ((*c).to_owned(), v.clone())).collect())
-    };
-    rows.iter().map(object).collect()
+/// Prints a list as a table, below other output for people.
+pub fn print_rows<C: Columns>(rows: &[Row<C>]) {
+    print_table(C::NAMES, &Vec::from_iter(rows.iter().map(|row| row.cells())));
 }
 
-fn print_table(columns: &[&str], rows: &[Vec<Value>]) {
+/// Prints some fields of each object as a table, where the JSON has all.
+pub fn print_columns(columns: &[&str], objects: &[Fields]) {
+    let row = |object: &Fields| {
+        let cell = |column: &&str| object.iter().find(|(name, _)| name == column);
+        columns.iter().map(|it| cell(it).map_or(Value::Null, |(_, value)| value.clone())).collect()
+    };
+    print_table(columns, &Vec::from_iter(objects.iter().map(row)));
+}
+
+/// Prints a table for people whose columns are known only at run time.
+pub fn print_table(columns: &[&str], rows: &[Vec<Value>]) {
     let cells: Vec<Vec<String>> = rows.iter().map(|row| row.iter().map(cell).collect()).collect();
     let width = |at: usize| {
         let widest = cells.iter().map(|row| row[at].chars().count()).max().unwrap_or(0);
@@ -227,8 +230,8 @@ fn cell(value: &Value) -> String {
 }
 
 /// Prints a JSON value.
-pub fn print_json(value: Value) {
-    print_line(&format_json(value));
+pub fn print_json(shown: impl serde::Serialize) {
+    print_line(&format_json(value(&shown)));
 }
 
 fn format_json(mut value: Value) -> String {

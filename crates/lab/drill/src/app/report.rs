@@ -7,9 +7,9 @@ use std::path::Path;
 use keyward_report::html_page;
 use keyward_report::junit::{Case, Outcome, suite};
 use keyward_report::plot::{self, Bar, escape_html};
-use keyward_terminal::Failure;
-use keyward_terminal::output::{self, Format, escape_control, objects, outln, print_json};
-use serde_json::json;
+use keyward_terminal::output::{self, Format, escape_control, outln, print_json};
+use keyward_terminal::{Failure, fields, row};
+use serde_json::Value;
 
 use super::AppArgs;
 use super::judge::Grade;
@@ -42,16 +42,16 @@ pub fn prepare(directory: &Path) -> Result<File, Failure> {
 
 pub fn publish(format: Format, args: &AppArgs, results: &Results) -> Result<(), Failure> {
     let rows = results.checks.iter().map(|it| {
-        vec![
-            json!(it.name),
-            json!(it.grade.name()),
-            json!(it.seen),
-            json!(it.advice),
-            json!(it.accepted),
+        row![
+            Check = it.name,
+            Result = it.grade.name(),
+            Observed = it.seen,
+            Advice = it.advice,
+            Accepted = it.accepted
         ]
     });
     let rows: Vec<_> = rows.collect();
-    let json = json!({"Checks": objects(&COLUMNS, &rows)});
+    let json = Value::from(fields![Checks = rows]);
     for (name, text) in
         [(JSON, format!("{json:#}\n")), (JUNIT, junit(results)), (PAGE, page(args, results))]
     {

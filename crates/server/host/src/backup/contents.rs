@@ -10,11 +10,8 @@ use keyward_backup::layout::Trails;
 use keyward_backup::manifest::Manifest;
 use keyward_backup::store::{Object, Store, file_failure};
 use keyward_backup::{format_time, layout, parts};
-use keyward_terminal::output::{
-    Format, errln, objects, outln, print_fields, print_json, print_list,
-};
-use keyward_terminal::{AtomicFile, ConnectArgs, Failure};
-use serde_json::{Value, json};
+use keyward_terminal::output::{Format, errln, outln, print_fields, print_json, print_rows};
+use keyward_terminal::{AtomicFile, Columns, ConnectArgs, Failure, Fields, Row, fields, row};
 
 use super::StoreArgs;
 use super::chain::{Chain, Choice};
@@ -63,19 +60,14 @@ pub fn nothing_in(store: &Store, what: &str) -> Failure {
         .next("pass --from what `keyward backup run` had as --to")
 }
 
-/// Prints a list of snapshots and one of trails, each with its columns.
-pub fn print_lists(
-    format: Format,
-    snapshots: (&[&str], &[Vec<Value>]),
-    trails: (&[&str], &[Vec<Value>]),
-) {
+/// Prints a list of snapshots and one of trails.
+pub fn print_lists(format: Format, snapshots: &[Row<impl Columns>], trails: &[Row<impl Columns>]) {
     if format == Format::Json {
-        let [snapshots, trails] = [snapshots, trails].map(|(columns, rows)| objects(columns, rows));
-        return print_json(json!({"Snapshots": snapshots, "Trails": trails}));
+        return print_json(fields![Snapshots = snapshots, Trails = trails]);
     }
-    print_list(format, "Snapshots", snapshots.0, snapshots.1);
+    print_rows(snapshots);
     outln!("");
-    print_list(format, "Trails", trails.0, trails.1);
+    print_rows(trails);
 }
 
 pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure> {
@@ -96,47 +88,43 @@ pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure
         let stored = &snapshot.object;
         let is_kept = catalog.is_end(snapshot) && Some(at) != newest
             || kept.is_some_and(|kept| kept.contains(&stored.object.name));
-        vec![
-            json!(stored.name()),
-            json!(format_time(snapshot.taken_ms)),
-            json!(stored.object.bytes),
-            json!(parts),
-            json!(format_time(last_ms)),
-            json!(is_kept),
+        row![
+            Name = stored.name(),
+            Taken = format_time(snapshot.taken_ms),
+            Bytes = stored.object.bytes,
+            Parts = parts,
+            Until = format_time(last_ms),
+            Kept = is_kept
         ]
     });
     let trails = contents.trails.iter().map(|(name, files)| {
         let copied = files.values().map(|file| file.modified.0).max().map(format_time);
         let bytes: u64 = files.values().map(|file| file.bytes).sum();
-        vec![
-            json!(name.to_string()),
-            json!(name.node),
-            json!(files.len()),
-            json!(bytes),
-            json!(copied),
+        row![
+            Name = name.to_string(),
+            Node = name.node,
+            Files = files.len(),
+            Bytes = bytes,
+            Copied = copied
         ]
     });
-    print_lists(
-        connect.output,
-        (&["Name", "Taken", "Bytes", "Parts", "Until", "Kept"], &snapshots.collect::<Vec<_>>()),
-        (&["Name", "Node", "Files", "Bytes", "Copied"], &trails.collect::<Vec<_>>()),
-    );
+    print_lists(connect.output, &Vec::from_iter(snapshots), &Vec::from_iter(trails));
     Ok(())
 }
 
 pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failure> {
-    let (store, mut fields) = (args.store.open(connect)?, Vec::new());
+    let (store, mut fields) = (args.store.open(connect)?, Fields::default());
     if let Some(path) = &args.snapshot {
         let catalog = StoreCatalog::read(&store, Trust::Headers).await?;
         let choice = Choice { name: args.name.as_deref(), at: args.at };
         let chain = Chain::find((&store, &catalog), choice, path).await?;
         let (header, snapshot) = (chain.write_whole(path).await?, chain.snapshot);
         let taken = format_time(snapshot.taken_ms);
-        fields.extend([
-            ("File", json!(path)),
-            ("Name", json!(snapshot.object.name())),
-            ("Taken", json!(taken)),
-            ("Reached", json!(format_time(header.taken_ms))),
+        fields.add(fields![
+            File = path,
+            Name = snapshot.object.name(),
+            Taken = taken,
+            Reached = format_time(header.taken_ms)
         ]);
     }
     if let Some(directory) = &args.audit {
@@ -149,7 +137,7 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
         if written.is_empty() {
             return Err(nothing_in(&store, "audit trail"));
         }
-        fields.push(("AuditDirectories", json!(written)));
+        fields.add(fields![AuditDirectories = written]);
     }
     print_fields(connect.output, &fields);
     Ok(())

@@ -13,17 +13,12 @@ use keyward_backup::{format_time, parts, snapshots};
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_snapshot::{Header, Trailer};
 use keyward_terminal::output::errln;
-use keyward_terminal::{ConnectArgs, Failure, pem};
-use serde_json::{Value, json};
+use keyward_terminal::{Columns, ConnectArgs, Failure, Row, pem, row};
 
 use super::StoreArgs;
 use super::chain::{Gaps, Joined, join};
 use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
 
-const SNAPSHOT_COLUMNS: [&str; 6] =
-    ["Name", "Status", "Taken", "SignedBy", "RecoveryKey", "Reached"];
-const TRAIL_COLUMNS: [&str; 8] =
-    ["Name", "Node", "Status", "First", "Last", "Unprotected", "NotCopied", "Unsigned"];
 /// The status of what is in an archive, and so was not checked.
 const INCOMPLETE: &str = "incomplete";
 
@@ -70,8 +65,12 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         let read = match snapshots::read(&store, snapshot).await {
             Err(failure) if is_archived(&failure) && !is_newest => {
                 archived.push(snapshot.name().to_owned());
-                let known = [snapshot.name(), INCOMPLETE, &format_time(listed.taken_ms)];
-                snapshot_rows.push(row_of(known.map(|it| json!(it)), SNAPSHOT_COLUMNS.len()));
+                snapshot_rows.push(snapshot_row(
+                    (snapshot.name(), listed.taken_ms),
+                    INCOMPLETE,
+                    None,
+                    None,
+                ));
                 continue;
             }
             read => read?,
@@ -101,14 +100,16 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             findings.extend(joined.gap.into_iter().chain(joined.replaced));
             reached = Some(format_time(joined.header.taken_ms));
         }
-        snapshot_rows.push(vec![
-            json!(snapshot.name()),
-            json!(if is_foreign { "unknown signer" } else { status(findings.len() == known) }),
-            json!(format_time(listed.taken_ms)),
-            json!(checked.as_ref().map(|(signer, _)| signer)),
-            json!(checked.as_ref().map(|(_, header)| header.has_recovery_key())),
-            json!(reached),
-        ]);
+        let status = if is_foreign { "unknown signer" } else { status(findings.len() == known) };
+        let signed = checked
+            .as_ref()
+            .map(|(signer, header)| (signer.to_string(), header.has_recovery_key()));
+        snapshot_rows.push(snapshot_row(
+            (snapshot.name(), listed.taken_ms),
+            status,
+            signed,
+            reached,
+        ));
         newest = checked.map(|(_, header)| header);
     }
     let witnesses = Witnesses(newest.as_ref());
@@ -131,16 +132,16 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
         };
         let verified = verify_trail(&store, (*name, files), (record, signed), live, &mut findings);
-        let (row, records) = match verified.await {
+        let checked = match verified.await {
             Err(failure) if is_archived(&failure) => {
                 archived.push(name.to_string());
-                let known = [json!(name.to_string()), json!(name.node), json!(INCOMPLETE)];
-                trail_rows.push(row_of(known, TRAIL_COLUMNS.len()));
+                trail_rows.push(trail_row(*name, INCOMPLETE, None));
                 continue;
             }
             verified => verified?,
         };
-        trail_rows.push(row);
+        trail_rows.push(trail_row(*name, status(checked.is_intact), Some(&checked)));
+        let records = checked.records;
         let next = next_records.entry(name.node).or_insert(records.start);
         if *next < records.start {
             errln!(
@@ -151,7 +152,7 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         }
         *next = records.end.max(*next);
     }
-    print_lists(connect.output, (&SNAPSHOT_COLUMNS, &snapshot_rows), (&TRAIL_COLUMNS, &trail_rows));
+    print_lists(connect.output, &snapshot_rows, &trail_rows);
     if authorities.pinned.is_none() {
         errln!("warning: without --ca, only the store says which authority is the Region's");
     }
@@ -175,9 +176,49 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         .next("see docs/operate/backups.md#verify"))
 }
 
-/// Returns a row of which only the first cells are known.
-fn row_of(known: [Value; 3], columns: usize) -> Vec<Value> {
-    known.into_iter().chain(std::iter::repeat(Value::Null)).take(columns).collect()
+/// `signed` has the signer, and whether the recovery key opens the snapshot.
+fn snapshot_row(
+    (name, taken_ms): (&str, i64),
+    status: &str,
+    signed: Option<(String, bool)>,
+    reached: Option<String>,
+) -> Row<impl Columns + use<>> {
+    let (signer, has_recovery_key) = signed.unzip();
+    row![
+        Name = name,
+        Status = status,
+        Taken = format_time(taken_ms),
+        SignedBy = signer,
+        RecoveryKey = has_recovery_key,
+        Reached = reached
+    ]
+}
+
+/// What the check of a trail has found. The last three count records.
+struct CheckedTrail {
+    is_intact: bool,
+    records: std::ops::Range<u64>,
+    unprotected: u64,
+    not_copied: u64,
+    unsigned: u64,
+}
+
+fn trail_row(
+    name: TrailName,
+    status: &str,
+    checked: Option<&CheckedTrail>,
+) -> Row<impl Columns + use<>> {
+    let intact = checked.filter(|it| it.is_intact);
+    row![
+        Name = name.to_string(),
+        Node = name.node,
+        Status = status,
+        First = checked.map(|it| it.records.start),
+        Last = checked.map(|it| it.records.end - 1),
+        Unprotected = intact.map(|it| it.unprotected),
+        NotCopied = checked.map(|it| it.not_copied),
+        Unsigned = intact.map(|it| it.unsigned)
+    ]
 }
 
 const fn status(is_intact: bool) -> &'static str {
@@ -222,14 +263,13 @@ struct Signed {
     is_required: bool,
 }
 
-/// Returns the row of a trail, and the numbers of its records.
 async fn verify_trail(
     store: &Store,
     (name, files): (TrailName, &BTreeMap<u64, Object>),
     (record, signed): (TrailRecord, Signed),
     live: Option<(&CommittedHeads, bool)>,
     findings: &mut Findings,
-) -> Result<(Vec<Value>, std::ops::Range<u64>), Failure> {
+) -> Result<CheckedTrail, Failure> {
     let (directory, _temporary) = match store.local_path(&name.folder()) {
         Some(directory) if !files.is_empty() => (directory, None),
         _ => {
@@ -270,15 +310,11 @@ async fn verify_trail(
     findings.extend(is_unsigned.then(|| format!("{name} reaches no head that the Region has signed: the chain was rewritten or cut, or no run has completed it")));
     let is_intact = found.findings.is_empty() && !is_unsigned;
     let unprotected = last.saturating_sub(found.covered.max(start)).max(found.unchained);
-    let row = vec![
-        json!(name.to_string()),
-        json!(name.node),
-        json!(status(is_intact)),
-        json!(start + 1),
-        json!(last),
-        json!(is_intact.then_some(unprotected)),
-        json!(committed.saturating_sub(last)),
-        json!(is_intact.then(|| last.saturating_sub(signed_until.unwrap_or(start)))),
-    ];
-    Ok((row, start + 1..last + 1))
+    Ok(CheckedTrail {
+        is_intact,
+        records: start + 1..last + 1,
+        unprotected,
+        not_copied: committed.saturating_sub(last),
+        unsigned: last.saturating_sub(signed_until.unwrap_or(start)),
+    })
 }

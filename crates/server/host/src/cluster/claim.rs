@@ -20,8 +20,7 @@ use keyward_node::setup::record::write_durably;
 use keyward_node::setup::{absolute, create_directory};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, outln, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, pem};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Failure, fields, pem};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::cluster::{WAIT_SECONDS, given_timeout};
@@ -254,13 +253,13 @@ pub async fn claim(args: ClaimArgs, connect: &ConnectArgs, format: Format) -> Re
     match format {
         Format::Json => print_fields(
             format,
-            &[
-                ("Arn", json!(principal.to_string())),
-                ("Ca", json!(ca_file)),
-                ("Cert", json!(certificate_file)),
-                ("Key", json!(key)),
-                ("NotAfter", json!(not_after)),
-                ("Fetched", json!(is_fetched)),
+            &fields![
+                Arn = principal.to_string(),
+                Ca = ca_file,
+                Cert = certificate_file,
+                Key = key,
+                NotAfter = not_after,
+                Fetched = is_fetched
             ],
         ),
         Format::Table => {

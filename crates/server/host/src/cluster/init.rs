@@ -15,8 +15,7 @@ use keyward_node::file_rollback::FileRollback;
 use keyward_node::setup::{absolute, create_directory, first_hosts, preflight};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
-use keyward_terminal::{Failure, pem};
-use serde_json::json;
+use keyward_terminal::{Failure, fields, pem};
 
 use crate::cluster::config_file::{NodeArgs, configure};
 use crate::cluster::running::{start_quiet_log, with_running_node};
@@ -176,16 +175,7 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => print_fields(
             format,
-            &[
-                ("Region", json!(args.region.as_str())),
-                ("RegionId", json!(region_id)),
-                ("NodeId", json!(1)),
-                ("Config", json!(config_path)),
-                ("Ca", json!(config.tls.authority)),
-                ("OperatorArn", json!(operator.to_string())),
-                ("OperatorCert", json!(cert_path)),
-                ("OperatorKey", json!(key_path)),
-            ],
+            &fields![Region = args.region.as_str(), RegionId = region_id, NodeId = 1, Config = config_path, Ca = config.tls.authority, OperatorArn = operator.to_string(), OperatorCert = cert_path, OperatorKey = key_path],
         ),
         Format::Table => outln!(
             "Region {} is created. The private key of its authority is sealed in the Region, and on no disk in clear.

@@ -15,8 +15,7 @@ use keyward_node::setup::record::{Record, has_stores};
 use keyward_node::setup::{absolute, entry, invitation, preflight};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_fields};
-use keyward_terminal::{Failure, pem};
-use serde_json::json;
+use keyward_terminal::{Failure, fields, pem};
 
 use crate::cluster::config_file::{NodeArgs, configure};
 use crate::cluster::running::{start_quiet_log, with_running_node};
@@ -166,12 +165,12 @@ pub async fn join(args: JoinArgs, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => print_fields(
             format,
-            &[
-                ("NodeId", json!(node)),
-                ("Region", json!(region.as_str())),
-                ("Config", json!(config_path)),
-                ("Seconds", json!(took)),
-                ("MovedAside", json!(aside)),
+            &fields![
+                NodeId = node,
+                Region = region.as_str(),
+                Config = config_path,
+                Seconds = took,
+                MovedAside = aside
             ],
         ),
         Format::Table if was_done => {

@@ -10,8 +10,7 @@ use keyward_node::bootstrap::inputs;
 use keyward_node::setup::record::write_durably;
 use keyward_node::setup::{absolute, create_directory};
 use keyward_terminal::output::{Format, outln, print_fields};
-use keyward_terminal::{Failure, pem};
-use serde_json::json;
+use keyward_terminal::{Failure, fields, pem};
 use zeroize::Zeroizing;
 
 /// The options of `keyward cluster prepare`.
@@ -91,14 +90,14 @@ pub fn prepare(args: &PrepareArgs, format: Format) -> Result<(), Failure> {
     match format {
         Format::Json => print_fields(
             format,
-            &[
-                ("Secret", json!(secret)),
-                ("OperatorKey", json!(operator_key)),
-                ("OperatorPublicKey", json!(operator_public)),
-                ("BackupKey", json!(backup_key)),
-                ("BackupPublicKey", json!(backup_public)),
-                ("RecoveryKey", json!(recovery_key)),
-                ("RecoveryPublicKey", json!(recovery_public)),
+            &fields![
+                Secret = secret,
+                OperatorKey = operator_key,
+                OperatorPublicKey = operator_public,
+                BackupKey = backup_key,
+                BackupPublicKey = backup_public,
+                RecoveryKey = recovery_key,
+                RecoveryPublicKey = recovery_public
             ],
         ),
         Format::Table => outln!(

@@ -9,9 +9,8 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_node::config::ConfigFile;
 use keyward_raft::readdress as write_addresses;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, outln, print_fields};
-use serde_json::json;
+use keyward_terminal::{Failure, fields};
 
 use crate::cluster::stopped::StoppedNode;
 
@@ -41,9 +40,7 @@ pub async fn readdress(args: ReaddressArgs, format: Format) -> Result<(), Failur
         let known: BTreeMap<String, &String> =
             node.found.members.iter().map(|(id, (address, _))| (id.to_string(), address)).collect();
         match format {
-            Format::Json => {
-                print_fields(format, &[("NodeId", json!(node.id)), ("Members", json!(known))])
-            }
+            Format::Json => print_fields(format, &fields![NodeId = node.id, Members = known]),
             Format::Table => {
                 outln!("Node {} knows these members:", node.id);
                 known.iter().for_each(|(id, address)| outln!("  {id}={address}"));
@@ -83,7 +80,7 @@ pub async fn readdress(args: ReaddressArgs, format: Format) -> Result<(), Failur
     let written = RealEnv.blocking(move || write_addresses(&log, &found, &addresses)).await;
     written.map_err(|e| Failure::new(format!("cannot write the log: {e}")))?;
     match format {
-        Format::Json => print_fields(format, &[("NodeId", json!(me)), ("Addresses", json!(list))]),
+        Format::Json => print_fields(format, &fields![NodeId = me, Addresses = list]),
         Format::Table => outln!(
             "Node {me} now has the new addresses. Run the same command on each other node, then start \
              all nodes (systemctl start keyward)."

@@ -10,9 +10,8 @@ use keyward_model::NodeId;
 use keyward_node::config::{Config, ConfigFile, Overrides};
 use keyward_raft::{StoresSummary, force_single_member, read_stopped_stores};
 use keyward_state::{RestoreSource, Store};
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, errln, outln, print_fields};
-use serde_json::json;
+use keyward_terminal::{Failure, fields};
 
 use crate::cluster::stopped::StoppedNode;
 
@@ -138,14 +137,14 @@ fn print_summary(
     if format == Format::Json {
         print_fields(
             format,
-            &[
-                ("NodeId", json!(me)),
-                ("LostNodes", json!(addresses)),
-                ("LastEntry", json!(found.last.0)),
-                ("LastTerm", json!(found.last.1)),
-                ("Applied", json!(found.applied)),
-                ("LastTime", json!(time)),
-                ("Keys", json!(found.keys)),
+            &fields![
+                NodeId = me,
+                LostNodes = addresses,
+                LastEntry = found.last.0,
+                LastTerm = found.last.1,
+                Applied = found.applied,
+                LastTime = time,
+                Keys = found.keys
             ],
         );
         return;

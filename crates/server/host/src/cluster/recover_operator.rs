@@ -17,9 +17,8 @@ use keyward_node::credentials::queue_operator;
 use keyward_raft::{RocksStore, state_after_log};
 use keyward_service::{QueuedOperator, open_authority};
 use keyward_state::{State, Table};
-use keyward_terminal::output::{Format, objects, outln, print_fields, print_list};
-use keyward_terminal::{Failure, NewFile, pem};
-use serde_json::{Value, json};
+use keyward_terminal::output::{Format, outln, print_fields, print_rows};
+use keyward_terminal::{Columns, Failure, NewFile, Row, fields, pem, row};
 
 use crate::snapshot::NodeRootsArgs;
 use crate::snapshot::offline_hsm::OfflineHsm;
@@ -115,11 +114,11 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
     match format {
         Format::Json => print_fields(
             format,
-            &[
-                ("OperatorArn", json!(queued.arn.to_string())),
-                ("OperatorCert", json!(cert_path)),
-                ("OperatorKey", json!(key_path)),
-                ("StillValid", json!(objects(&["OperatorArn", "SerialNumber"], &earlier))),
+            &fields![
+                OperatorArn = queued.arn.to_string(),
+                OperatorCert = cert_path,
+                OperatorKey = key_path,
+                StillValid = earlier
             ],
         ),
         Format::Table => {
@@ -136,21 +135,23 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
 }
 
 /// Returns the ARN and the serial number of each certificate that an operator can still call with.
-fn valid_certificates(state: &State, now: Timestamp) -> Vec<Vec<Value>> {
+fn valid_certificates(state: &State, now: Timestamp) -> Vec<Row<impl Columns + use<>>> {
     let operators = state.operators().filter(|operator| !operator.is_disabled());
     let rows = operators.flat_map(|operator| {
         let valid = operator.certificates.iter().filter(move |(_, record)| record.is_valid(now));
-        valid.map(|(serial, _)| vec![json!(operator.arn.as_str()), json!(hex::encode(serial))])
+        valid.map(|(serial, _)| {
+            row![OperatorArn = operator.arn.as_str(), SerialNumber = hex::encode(serial)]
+        })
     });
     rows.collect()
 }
 
-fn warn_of_valid_certificates(rows: &[Vec<Value>]) {
+fn warn_of_valid_certificates(rows: &[Row<impl Columns>]) {
     if rows.is_empty() {
         return;
     }
     outln!("\nA lost certificate stays valid. These still work:\n");
-    print_list(Format::Table, "StillValid", &["OperatorArn", "SerialNumber"], rows);
+    print_rows(rows);
     outln!(
         "\nRevoke each lost one: keyward principal revoke ARN SERIAL\n\
          If somebody else may have its key, also run `keyward secrets replace`."

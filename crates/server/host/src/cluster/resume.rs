@@ -3,9 +3,8 @@
 use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_node::config::ConfigFile;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, errln, outln, print_fields};
-use serde_json::json;
+use keyward_terminal::{Failure, fields};
 
 use crate::cluster::stopped::StoppedNode;
 
@@ -24,12 +23,12 @@ pub async fn resume(args: ResumeArgs, format: Format) -> Result<(), Failure> {
     let node = StoppedNode::open(&args.node.config).await?;
     let (me, was_suspended) = (node.id, node.is_suspended()?);
     let resumed = was_suspended && args.yes;
-    let fields = [
-        ("NodeId", json!(me)),
-        ("Suspended", json!(was_suspended && !resumed)),
-        ("Resumed", json!(resumed)),
-        ("LastEntry", json!(node.found.last.0)),
-        ("Keys", json!(node.found.keys)),
+    let fields = fields![
+        NodeId = me,
+        Suspended = was_suspended && !resumed,
+        Resumed = resumed,
+        LastEntry = node.found.last.0,
+        Keys = node.found.keys
     ];
     if resumed {
         node.record("ResumeNode", &[]).await?;

@@ -8,8 +8,7 @@ use keyward_commands::certificates::current_authority;
 use keyward_commands::cluster_health::fetch_status;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_fields, print_json};
-use keyward_terminal::{ConnectArgs, Failure, pem};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Failure, fields, pem};
 use toml::{Table, Value};
 
 use super::description::Description;
@@ -89,16 +88,13 @@ pub async fn describe(connect: &ConnectArgs, out: Option<&Path>) -> Result<(), F
     );
     match (out, connect.output) {
         (None, Format::Table) => outln!("{}", text.trim_end()),
-        (None, Format::Json) => print_json(json!({ "Description": text })),
+        (None, Format::Json) => print_json(fields![Description = text]),
         (Some(out), format) => {
             // Without the CA file, the directory would count as that of a new Region.
             let authority = pem::encode("CERTIFICATE", &current_authority(&client).await?);
             write_private(&out.join(CA), authority.as_bytes())?;
             write_private(&out.join(DESCRIPTION), text.as_bytes())?;
-            print_fields(
-                format,
-                &[("File", json!(out.join(DESCRIPTION))), ("Ca", json!(out.join(CA)))],
-            );
+            print_fields(format, &fields![File = out.join(DESCRIPTION), Ca = out.join(CA)]);
         }
     }
     Ok(())

@@ -8,8 +8,7 @@ use keyward_commands::cluster_health::fetch_status;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, with_spinner};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
 
 use super::description::FRONT;
 use super::directory::{CA, Directory, write_private};
@@ -49,11 +48,7 @@ pub async fn found(connect: &ConnectArgs, path: &Path) -> Result<(), Failure> {
     match (connect.output, is_new) {
         (Format::Json, _) => print_fields(
             Format::Json,
-            &[
-                ("Region", json!(region)),
-                ("Founded", json!(is_new)),
-                ("Ca", json!(directory.file(CA))),
-            ],
+            &fields![Region = region, Founded = is_new, Ca = directory.file(CA)],
         ),
         (Format::Table, false) => {
             outln!("Region {region} exists already, and nothing was changed.")

@@ -7,9 +7,8 @@ use std::time::Duration;
 use clap::Args;
 use keyward_backup::store::file_failure;
 use keyward_env::{Env, RealEnv};
-use keyward_terminal::output::{Format, errln, objects, outln, print_json, print_list};
-use keyward_terminal::{DEFAULT_CONFIG_FILE, Failure};
-use serde_json::json;
+use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
+use keyward_terminal::{DEFAULT_CONFIG_FILE, Failure, fields, row};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::description::FRONT;
@@ -51,23 +50,22 @@ pub async fn install(format: Format, args: &InstallArgs) -> Result<(), Failure> 
     if !args.dry_run {
         plan.apply()?;
     }
-    let columns = ["Action", "Target", "Detail"];
     let rows = Vec::from_iter(
-        plan.changes().map(|it| vec![json!(it.action), json!(it.target), json!(it.detail)]),
+        plan.changes().map(|it| row![Action = it.action, Target = it.target, Detail = it.detail]),
     );
     match format {
-        Format::Json => print_json(json!({
-            "Machine": kit.machine,
-            "DryRun": args.dry_run,
-            "Changed": !rows.is_empty(),
-            "Changes": objects(&columns, &rows),
-            "RestartNeeded": node.as_ref().is_some_and(|it| !it.pending.is_empty()),
-            "Warnings": plan.warnings,
-        })),
+        Format::Json => print_json(fields![
+            Machine = kit.machine,
+            DryRun = args.dry_run,
+            Changed = !rows.is_empty(),
+            Changes = rows,
+            RestartNeeded = node.as_ref().is_some_and(|it| !it.pending.is_empty()),
+            Warnings = plan.warnings
+        ]),
         Format::Table => {
             match rows.is_empty() {
                 true => outln!("{} is up to date.", kit.machine),
-                false => print_list(format, "Changes", &columns, &rows),
+                false => print_list(format, "Changes", &rows),
             }
             if args.dry_run && !rows.is_empty() {
                 outln!("\nThis was a dry run, so nothing was changed.");

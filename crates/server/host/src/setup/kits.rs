@@ -11,8 +11,7 @@ use keyward_input::{Input, Kind};
 use keyward_node::setup::invitation::new_invitation;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_list};
-use keyward_terminal::{ConnectArgs, Failure, pem};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Failure, pem, row};
 
 use super::description::FRONT;
 use super::directory::{CA, DESCRIPTION, Directory, JOB_CERTIFICATE, write_private};
@@ -80,14 +79,13 @@ pub async fn kits(connect: &ConnectArgs, args: &KitsArgs) -> Result<(), Failure>
     }
     let machines = nodes.iter().map(String::as_str).chain([FRONT]);
     let row = |it: &str| {
-        vec![json!(it), json!(directory.kit_file(it)), json!(invited.iter().any(|host| host == it))]
+        row![
+            Machine = it,
+            File = directory.kit_file(it),
+            Invited = invited.iter().any(|host| host == it)
+        ]
     };
-    print_list(
-        connect.output,
-        "Kits",
-        &["Machine", "File", "Invited"],
-        &Vec::from_iter(machines.map(row)),
-    );
+    print_list(connect.output, "Kits", &Vec::from_iter(machines.map(row)));
     if connect.output == Format::Table && !directory.is_founded() {
         outln!(
             "\nKits are secret. Install those of the nodes with `keyward setup install`, and then run `keyward setup found {}`.",

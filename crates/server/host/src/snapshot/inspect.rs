@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::{AuditPosition, Header, Reader, SnapshotError};
 use keyward_terminal::output::{Format, date, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, pem};
+use keyward_terminal::{ConnectArgs, Failure, Fields, fields, pem};
 use serde_json::{Value, json};
 
 use super::recovery::{TrustedKey, verify_signer};
@@ -29,7 +29,7 @@ pub fn audit_ends(ends: &[AuditPosition]) -> Value {
 }
 
 /// Returns the fields of a header for output.
-pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
+pub fn fields(header: &Header) -> Fields {
     let opens = header.sealed_for.iter().map(|copy| {
         let owner = header.roots.iter().find(|root| root.root == copy.root);
         owner.map_or_else(
@@ -37,22 +37,22 @@ pub fn fields(header: &Header) -> Vec<(&'static str, Value)> {
             |owner| format!("{} (node {})", copy.root, owner.node),
         )
     });
-    vec![
-        ("Region", json!(header.region)),
-        ("RegionId", json!(header.region_id)),
-        ("History", json!(header.history)),
-        ("Applied", json!(header.applied)),
-        ("RegionTime", json!(format_time(header.region_time_ms))),
-        ("Taken", json!(format_time(header.taken_ms))),
-        ("TakenBy", json!(header.node)),
-        ("Version", json!(header.version)),
-        ("Format", json!(keyward_snapshot::FORMAT)),
-        ("Schema", json!(header.later_schema.unwrap_or(header.schema))),
-        ("Keys", json!(header.keys)),
-        ("KeysGone", json!(header.deleted_keys)),
-        ("AuditEnds", audit_ends(&header.audit)),
-        ("OpensWith", json!(opens.collect::<Vec<_>>())),
-        ("RecoveryKey", json!(header.recovery.as_ref().map(|recovery| &recovery.fingerprint))),
+    fields![
+        Region = header.region,
+        RegionId = header.region_id,
+        History = header.history,
+        Applied = header.applied,
+        RegionTime = format_time(header.region_time_ms),
+        Taken = format_time(header.taken_ms),
+        TakenBy = header.node,
+        Version = header.version,
+        Format = keyward_snapshot::FORMAT,
+        Schema = header.later_schema.unwrap_or(header.schema),
+        Keys = header.keys,
+        KeysGone = header.deleted_keys,
+        AuditEnds = audit_ends(&header.audit),
+        OpensWith = opens.collect::<Vec<_>>(),
+        RecoveryKey = header.recovery.as_ref().map(|recovery| &recovery.fingerprint)
     ]
 }
 
@@ -96,14 +96,13 @@ pub async fn inspect(
     };
     let (header, signed) = RealEnv.blocking(read).await?;
     let mut shown = fields(&header);
-    shown.push((
-        "Signed",
-        match signed {
-            Some(Ok(())) => json!("by this Region's authority"),
-            Some(Err(_)) => json!("by another authority than that of --ca"),
-            None => json!("not checked: pass --ca"),
-        },
-    ));
+    shown.add(fields![
+        Signed = match signed {
+            Some(Ok(())) => "by this Region's authority",
+            Some(Err(_)) => "by another authority than that of --ca",
+            None => "not checked: pass --ca",
+        }
+    ]);
     print_fields(format, &shown);
     signed.unwrap_or(Ok(())).map_err(|error| {
         Failure::from_error(error).next(

@@ -10,8 +10,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_snapshot::{Header, Reader, SnapshotError};
 use keyward_terminal::output::{self, Format, errln, print_fields};
-use keyward_terminal::{AtomicFile, ConnectArgs, Failure, progress};
-use serde_json::json;
+use keyward_terminal::{AtomicFile, ConnectArgs, Failure, fields, progress};
 use tonic::Streaming;
 
 use super::inspect::format_time;
@@ -67,15 +66,15 @@ pub async fn save(connect: &ConnectArgs, format: Format, args: SaveArgs) -> Resu
     file.commit().map_err(io_error("write", &args.file))?;
     print_fields(
         format,
-        &[
-            ("File", json!(args.file.display().to_string())),
-            ("Region", json!(header.region)),
-            ("Applied", json!(header.applied)),
-            ("RegionTime", json!(format_time(header.region_time_ms))),
-            ("Keys", json!(header.keys)),
-            ("RecoveryKey", json!(header.recovery.as_ref().map(|it| &it.fingerprint))),
-            ("Bytes", json!(bytes)),
-            ("Seconds", json!((RealEnv.boot_now() - began).as_millis() as f64 / 1000.0)),
+        &fields![
+            File = args.file.display().to_string(),
+            Region = header.region,
+            Applied = header.applied,
+            RegionTime = format_time(header.region_time_ms),
+            Keys = header.keys,
+            RecoveryKey = header.recovery.as_ref().map(|it| &it.fingerprint),
+            Bytes = bytes,
+            Seconds = (RealEnv.boot_now() - began).as_millis() as f64 / 1000.0
         ],
     );
     warn_without_recovery_key(&header);

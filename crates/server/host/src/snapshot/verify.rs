@@ -10,7 +10,7 @@ use keyward_node::config::{Config, Overrides};
 use keyward_node::server;
 use keyward_snapshot::Header;
 use keyward_terminal::output::{Format, print_fields};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::{ConnectArgs, Failure, fields};
 use serde_json::{Value, json};
 
 use super::NodeRootsArgs;
@@ -92,16 +92,16 @@ pub async fn verify(
     let opened = domain_keys.filter(|id| offline_hsm.hsm.has_domain_key(**id)).count();
     let in_stores = content.state.keys().filter(|key| key.store.is_some()).count();
     let mut shown = fields(&header);
-    shown.extend([
-        ("OpenedWith", json!(roots.chain(key).collect::<Vec<_>>())),
-        ("KeyMaterialsVerified", json!(content.token_count)),
-        ("DomainKeysOpened", json!(opened)),
-        ("Tombstones", json!(content.state.deleted_after(0).count())),
-        ("KeyStores", json!(content.state.key_stores().count())),
-        ("KeysThatNeedTheirStore", json!(in_stores)),
-        ("Signed", json!("by this Region's authority")),
-        ("AuditTrailHere", trail),
-        ("Restores", json!(true)),
+    shown.add(fields![
+        OpenedWith = roots.chain(key).collect::<Vec<_>>(),
+        KeyMaterialsVerified = content.token_count,
+        DomainKeysOpened = opened,
+        Tombstones = content.state.deleted_after(0).count(),
+        KeyStores = content.state.key_stores().count(),
+        KeysThatNeedTheirStore = in_stores,
+        Signed = "by this Region's authority",
+        AuditTrailHere = trail,
+        Restores = true
     ]);
     print_fields(format, &shown);
     Ok(())

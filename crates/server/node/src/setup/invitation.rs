@@ -9,12 +9,11 @@ use keyward_input::{Input, Kind, TokenFormat};
 use keyward_model::Region;
 use keyward_proto::v1;
 use keyward_state::RegionVersion;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{
     Format, check_secret_output, date, errln, format_fields, print_secret,
 };
+use keyward_terminal::{Failure, fields};
 use prost::Message;
-use serde_json::json;
 
 use crate::config::Config;
 
@@ -31,11 +30,7 @@ pub async fn invite(client: &Client, format: Format, seconds: u32) -> Result<(),
     let if_lost = "the invitation is lost: run the command again for another one";
     match format {
         Format::Json => {
-            let fields = [
-                ("Token", json!(*invitation)),
-                ("NodeId", json!(node)),
-                ("Expires", json!(expires)),
-            ];
+            let fields = fields![Token = *invitation, NodeId = node, Expires = expires];
             print_secret(&format_fields(format, &fields), if_lost)?;
         }
         // Only the invitation goes to standard output, so that it can be piped.

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::{OpenRequest, OpenRequests};
 use keyward_terminal::output::{Format, outln, print_fields};
-use keyward_terminal::{ConnectArgs, Exit, Failure};
+use keyward_terminal::{ConnectArgs, Exit, Failure, fields};
 use serde_json::json;
 
 use super::policy_review::Review;
@@ -125,12 +125,16 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
     let OpenRequests { rule, approvals, .. } =
         actions.all_pages(Request::new(calls::ListApprovals)).await?;
     if actions.format == Format::Json {
-        print_fields(Format::Json, &[("Rule", json!(rule)), ("Approvals", json!(approvals))]);
+        print_fields(Format::Json, &fields![Rule = rule, Approvals = approvals]);
         return Ok(());
     }
     match rule {
         None => outln!("the two-person rule is off"),
-        Some(rule) => actions.print_object(&members!(rule, operations, approvers, valid_seconds)),
+        Some(rule) => actions.print_object(&fields![
+            Operations = rule.operations,
+            Approvers = rule.approvers,
+            ValidSeconds = rule.valid_seconds
+        ]),
     }
     for approval in &approvals {
         print(actions, approval);
@@ -177,7 +181,7 @@ async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), 
     }
     if actions.format == Format::Json {
         let review = of_other.map_or(json!(of_policy), |review| json!(review));
-        print_fields(Format::Json, &[("Approval", json!(approval)), ("Review", review)]);
+        print_fields(Format::Json, &fields![Approval = approval, Review = review]);
     } else {
         of_policy.iter().for_each(policy_review::print);
         of_other.iter().for_each(request_review::print);
@@ -189,10 +193,20 @@ async fn show(connect: &ConnectArgs, actions: &Actions, id: &str) -> Result<(), 
 fn print(actions: &Actions, approval: &OpenRequest) {
     // Each parameter has one line. Tables escape line breaks, so a requester cannot forge one.
     let parameters = approval.parameters.iter().map(|(name, value)| json!({ name: value }));
-    let mut shown =
-        members!(approval, approval_id, status, requester, holders, reason, operation).to_vec();
-    shown.push(("Parameters".to_owned(), parameters.collect()));
-    shown.extend(members!(approval, decided_by, void_because, expiration));
+    let mut shown = fields![
+        ApprovalId = approval.approval_id,
+        Status = approval.status,
+        Requester = approval.requester,
+        Holders = approval.holders,
+        Reason = approval.reason,
+        Operation = approval.operation
+    ];
+    shown.add(fields![
+        Parameters = parameters.collect::<Vec<_>>(),
+        DecidedBy = approval.decided_by,
+        VoidBecause = approval.void_because,
+        Expiration = approval.expiration
+    ]);
     outln!("");
     actions.print_object(&shown);
 }

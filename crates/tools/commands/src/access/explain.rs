@@ -7,8 +7,8 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::AbleSubject;
 use keyward_model::AccountId;
 use keyward_policy::{ConditionKey, issuer_of};
-use keyward_terminal::output::{Format, outln};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::output::{Format, outln, print_list};
+use keyward_terminal::{ConnectArgs, Failure, fields, row};
 use serde_json::json;
 
 use super::{Actions, Request};
@@ -17,10 +17,19 @@ use crate::keys::{parse_pair, read_policy};
 pub(super) async fn explain(actions: &Actions, request_id: &str) -> Result<(), Failure> {
     let found =
         actions.call(Request::new(calls::ExplainRequest).with(p::RequestId, request_id)).await?;
-    actions.print_object(&members!(
-        found, request_id, time, principal, issuer, subject, operation, resources, outcome,
-        message, findings, remedy
-    ));
+    actions.print_object(&fields![
+        RequestId = found.request_id,
+        Time = found.time,
+        Principal = found.principal,
+        Issuer = found.issuer,
+        Subject = found.subject,
+        Operation = found.operation,
+        Resources = found.resources,
+        Outcome = found.outcome,
+        Message = found.message,
+        Findings = found.findings,
+        Remedy = found.remedy
+    ]);
     Ok(())
 }
 
@@ -72,10 +81,17 @@ impl SimulateArgs {
             .optional(p::ResourceArn, self.resource)
             .pairs(p::Context, &self.context);
         let result = actions.call(request).await?;
-        actions.print_object(&members!(
-            result, allowed, principal, issuer, subject, audience, action, resource, findings,
-            remedy
-        ));
+        actions.print_object(&fields![
+            Allowed = result.allowed,
+            Principal = result.principal,
+            Issuer = result.issuer,
+            Subject = result.subject,
+            Audience = result.audience,
+            Action = result.action,
+            Resource = result.resource,
+            Findings = result.findings,
+            Remedy = result.remedy
+        ]);
         match result.allowed {
             true => Ok(()),
             false => Err(Failure::new("the call would be denied")),
@@ -105,7 +121,15 @@ impl LintArgs {
             request = request.with(p::PolicyType, policy_type).with(p::PolicyDocument, &document);
         }
         let warnings = actions.all_pages(request).await?.warnings;
-        print_members!(actions.format, "Warnings", warnings, rule, resource, message);
+        print_list(
+            actions.format,
+            "Warnings",
+            &Vec::from_iter(
+                warnings
+                    .iter()
+                    .map(|it| row![Rule = it.rule, Resource = it.resource, Message = it.message]),
+            ),
+        );
         match warnings.len() {
             0 => Ok(()),
             count => Err(Failure::new(format!("the check found {count} warning(s)"))),
@@ -148,16 +172,25 @@ impl WhoCanArgs {
         let is_json = actions.format == Format::Json;
         let principals =
             if is_json { json!(found.principals) } else { found.principals.len().into() };
-        let mut summary = members!(found, key_arn, key_state, action).to_vec();
-        summary.push(("Principals".to_owned(), principals));
-        summary.extend(members!(found, can_change_policy, not_included));
+        let mut summary =
+            fields![KeyArn = found.key_arn, KeyState = found.key_state, Action = found.action];
+        summary.add(fields![
+            Principals = principals,
+            CanChangePolicy = found.can_change_policy,
+            NotIncluded = found.not_included
+        ]);
         actions.print_object(&summary);
         for principal in found.principals.iter().filter(|_| !is_json) {
             outln!("");
             let more = principal.has_more_web_identities.then(|| "and more".to_owned());
             let subjects = principal.web_identities.iter().map(describe).chain(more);
-            let mut shown = members!(principal, arn, conditional, findings, assumable_by).to_vec();
-            shown.push(("WebIdentities".to_owned(), subjects.collect()));
+            let mut shown = fields![
+                Arn = principal.arn,
+                Conditional = principal.conditional,
+                Findings = principal.findings,
+                AssumableBy = principal.assumable_by
+            ];
+            shown.add(fields![WebIdentities = subjects.collect::<Vec<_>>()]);
             actions.print_object(&shown);
         }
         Ok(())

@@ -9,8 +9,9 @@ use keyward_api::actions::{Takes, calls, parameters as p};
 use keyward_api::responses::Paged;
 use keyward_api::responses::{Described, IamEntity};
 use keyward_model::AccountId;
-use keyward_terminal::{ConnectArgs, Failure};
-use serde_json::{Value, json};
+use keyward_terminal::output::{Format, print_columns, print_json};
+use keyward_terminal::{ConnectArgs, Failure, Fields, fields, value};
+use serde_json::Value;
 
 use super::policies::policy_arn;
 use super::{Actions, Request};
@@ -303,16 +304,15 @@ impl CommonCommand {
             Self::List => {
                 let mut all =
                     actions.all_pages(Request::new(calls::ListUsers).for_kind(kind)).await?;
-                let row = |one: &IamEntity| {
-                    vec![one.named.name().into(), json!(one.arn), json!(one.create_date)]
-                };
-                let columns = [&format!("{kind}Name"), "Arn", "CreateDate"];
-                keyward_terminal::output::print_list(
-                    actions.format,
-                    &format!("{kind}s"),
-                    &columns,
-                    &Vec::from_iter(all.items().iter().map(row)),
-                );
+                let rows = Vec::from_iter(all.items().iter().map(|one| summary(kind, one)));
+                match actions.format {
+                    Format::Json => {
+                        print_json(Fields::from_iter([(format!("{kind}s"), value(&rows))]))
+                    }
+                    Format::Table => {
+                        print_columns(&[&format!("{kind}Name"), "Arn", "CreateDate"], &rows)
+                    }
+                }
                 Ok(())
             }
             Self::Show { name } => show(actions, &Identity { kind, name }).await,
@@ -345,9 +345,13 @@ pub(super) async fn create(
     request: Request<impl Call<Response = Described>>,
 ) -> Result<(), Failure> {
     let created = actions.call(request).await?.entity();
-    let [arn, date] = members!(created, arn, create_date);
-    actions.print_object(&[(format!("{kind}Name"), created.named.name().into()), arn, date]);
+    actions.print_object(&summary(kind, &created));
     Ok(())
+}
+
+fn summary(kind: &str, entity: &IamEntity) -> Fields {
+    let name = Fields::from_iter([(format!("{kind}Name"), entity.named.name().into())]);
+    name.and(fields![Arn = entity.arn, CreateDate = entity.create_date])
 }
 
 async fn show(actions: &Actions, identity: &Identity) -> Result<(), Failure> {
@@ -375,23 +379,27 @@ async fn show(actions: &Actions, identity: &Identity) -> Result<(), Failure> {
     let tags = entity.tags.iter().flatten().map(|tag| (tag.key.as_str(), tag.value.as_str()));
     let trust =
         entity.assume_role_policy_document.as_ref().and_then(|text| text.parse::<Value>().ok());
-    let mut shown =
-        members!(entity.named, user_name, user_id, group_name, group_id, role_name, role_id)
-            .to_vec();
-    shown.extend(members!(entity, arn, create_date, description, max_session_duration));
-    let details = [
-        ("Tags", (kind != GROUP).then(|| Value::from_iter(tags)).into()),
-        ("Groups", names(groups).into()),
-        ("Users", names(users).into()),
-        ("AttachedPolicies", attached.into_iter().map(|one| one.policy_arn).collect::<Value>()),
-        ("InlinePolicies", inline.into()),
-        (
-            "PermissionsBoundary",
-            entity.permissions_boundary.map(|it| it.permissions_boundary_arn).into(),
-        ),
-        ("TrustPolicy", trust.map(|it| it.to_string()).into()),
+    let mut shown = fields![
+        UserName = entity.named.user_name,
+        UserId = entity.named.user_id,
+        GroupName = entity.named.group_name,
+        GroupId = entity.named.group_id,
+        RoleName = entity.named.role_name,
+        RoleId = entity.named.role_id
     ];
-    shown.extend(details.map(|(name, value)| (name.to_owned(), value)));
+    shown.add(fields![
+        Arn = entity.arn,
+        CreateDate = entity.create_date,
+        Description = entity.description,
+        MaxSessionDuration = entity.max_session_duration,
+        Tags = (kind != GROUP).then(|| Value::from_iter(tags)),
+        Groups = names(groups),
+        Users = names(users),
+        AttachedPolicies = Vec::from_iter(attached.into_iter().map(|one| one.policy_arn)),
+        InlinePolicies = inline,
+        PermissionsBoundary = entity.permissions_boundary.map(|it| it.permissions_boundary_arn),
+        TrustPolicy = trust.map(|it| it.to_string())
+    ]);
     actions.print_object(&shown);
     Ok(())
 }

@@ -7,8 +7,8 @@ use keyward_api::actions::{Takes, calls, parameters as p};
 use keyward_api::request_review::Assumers;
 use keyward_api::responses::{AccessChange, AccessRow, AllowedAction, Preview, Searched};
 use keyward_model::{AccountId, Timestamp};
-use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::output::{Format, errln, outln, print_json, print_rows, print_table};
+use keyward_terminal::{Columns, ConnectArgs, Failure, Row, fields, row};
 use keyward_usage::Hour;
 use serde_json::Value;
 
@@ -62,7 +62,12 @@ impl KeyAccessArgs {
             print_json(without_paging(&found));
             return Ok(());
         }
-        actions.print_object(&members!(found, key_arn, key_state, since, not_included));
+        actions.print_object(&fields![
+            KeyArn = found.key_arn,
+            KeyState = found.key_state,
+            Since = found.since,
+            NotIncluded = found.not_included
+        ]);
         outln!("");
         let mut columns = vec!["Principal"];
         if !found.access_hidden {
@@ -73,7 +78,7 @@ impl KeyAccessArgs {
         }
         let row = |one| columns.iter().map(|column| cell(one, column)).collect();
         let rows: Vec<_> = found.principals.iter().map(row).collect();
-        print_list(actions.format, "Principals", &columns, &rows);
+        print_table(&columns, &rows);
         for role in &found.principals {
             for other in role.assumable_by.iter().chain(&role.trusted_tokens).flatten() {
                 outln!("{} can assume {}", shown_name(other), role.arn.as_str());
@@ -205,8 +210,7 @@ pub(super) fn print_preview(format: Format, found: &Preview) {
         [] => outln!("no change for any enabled principal"),
         changes => {
             let rows: Vec<_> = changes.iter().flat_map(change_rows).collect();
-            let columns = ["Principal", "Change", "Action", "LastCalledHour"];
-            print_list(format, "Changes", &columns, &rows);
+            print_rows(&rows);
             for change in changes {
                 print_assumers(&change.arn, change.assumers.as_ref());
             }
@@ -215,7 +219,7 @@ pub(super) fn print_preview(format: Format, found: &Preview) {
 }
 
 /// Returns a row for each action that changes for a principal, the losses first.
-fn change_rows(change: &AccessChange) -> Vec<Vec<Value>> {
+fn change_rows(change: &AccessChange) -> Vec<Row<impl Columns + use<>>> {
     let losses = change.loses.iter().map(|it| ("loses", &it.action));
     let others = [
         ("narrowed", &change.narrowed),
@@ -229,7 +233,12 @@ fn change_rows(change: &AccessChange) -> Vec<Vec<Value>> {
         .map(|it| (if it.conditional { "gains (conditional)" } else { "gains" }, &it.action));
     let row = |(kind, action): (&str, &String)| {
         let last = change.last_hours.get(action).map_or("-", String::as_str);
-        [shown_name(&change.arn), kind, action, last].map(Value::from).into()
+        row![
+            Principal = shown_name(&change.arn),
+            Change = kind,
+            Action = action,
+            LastCalledHour = last
+        ]
     };
     losses.chain(others).chain(gains).map(row).collect()
 }

@@ -8,8 +8,8 @@ use keyward_api::actions::{Takes, calls, parameters as p};
 use keyward_api::responses::{CaCertificate, ListedProvider, ProviderKeys};
 use keyward_input::{Input, Kind, encode_certificates};
 use keyward_oidc::KeySet;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, print_list};
+use keyward_terminal::{Failure, fields, row};
 use serde_json::json;
 
 use super::{Actions, Request};
@@ -220,20 +220,20 @@ impl Provider {
                 keys.ca_certificate_list.iter().flatten().map(line).collect(),
             ),
         };
-        let mut shown = vec![
-            ("Arn", arn.into()),
-            ("Url", format!("https://{}", found.url).into()),
-            ("HomeRegion", home_region.into()),
-            ("CreateDate", found.create_date.into()),
-            ("ClientIDList", found.client_ids.into()),
-            ("ThumbprintList", found.thumbprint_list.into()),
-            ("Tags", tags),
-            ("KeySource", source.into()),
-            ("KeyIdList", keys.key_id_list.into()),
-            ("CaCertificateList", authorities),
+        let mut shown = fields![
+            Arn = arn,
+            Url = format!("https://{}", found.url),
+            HomeRegion = home_region,
+            CreateDate = found.create_date,
+            ClientIDList = found.client_ids,
+            ThumbprintList = found.thumbprint_list,
+            Tags = tags,
+            KeySource = source,
+            KeyIdList = keys.key_id_list,
+            CaCertificateList = authorities
         ];
         if actions.format == Format::Json {
-            shown.extend([("KeySet", key_set.into()), ("CaCertificates", ca_certificates.into())]);
+            shown.add(fields![KeySet = key_set, CaCertificates = ca_certificates]);
         }
         actions.print_object(&shown);
         Ok(())
@@ -251,17 +251,17 @@ impl OidcProviderCommand {
                     .pairs(p::Tags, &tags);
                 let request = with_files(request, ca_file.as_deref(), keys_file.as_deref())?;
                 let created = actions.call(request).await?;
-                actions.print_object(&[("Arn", created.arn.into()), ("Url", url.into())]);
+                actions.print_object(&fields![Arn = created.arn, Url = url]);
                 Ok(())
             }
             Self::List => {
                 let all = actions.call(Request::new(calls::ListOpenIDConnectProviders)).await?.list;
                 let row = |item: &ListedProvider| {
                     let (_, name) = item.arn.split_once('/').unwrap_or_default();
-                    vec![format!("https://{name}").into(), json!(item.arn)]
+                    row![Url = format!("https://{name}"), Arn = item.arn]
                 };
                 let rows: Vec<_> = all.iter().map(row).collect();
-                print_list(actions.format, LIST, &["Url", "Arn"], &rows);
+                print_list(actions.format, LIST, &rows);
                 Ok(())
             }
             Self::Show(provider) => provider.show(actions).await,

@@ -8,7 +8,8 @@ use keyward_api::actions::{Takes, calls, parameters as p};
 use keyward_api::responses::IamEntity;
 use keyward_model::limits::POLICY_VERSIONS_MAX;
 use keyward_model::well_known::{FIRST_POLICIES, LATER_POLICIES};
-use keyward_terminal::Failure;
+use keyward_terminal::output::print_list;
+use keyward_terminal::{Failure, row};
 
 use super::explain::{LintArgs, SimulateArgs};
 use super::identities::{GROUP, Identity};
@@ -150,20 +151,18 @@ impl PolicyCommand {
                 change(actions, request, "updated").await
             }
             Self::List => {
-                let columns = ["PolicyName", "Arn", "DefaultVersionId", "AttachmentCount"];
                 let all = actions.all_pages(Request::new(calls::ListPolicies)).await?.policies;
                 let row = |one: IamEntity| {
-                    vec![
-                        one.named.name().into(),
-                        one.arn.into(),
-                        one.default_version_id.into(),
-                        one.attachment_count.into(),
+                    row![
+                        PolicyName = one.named.name(),
+                        Arn = one.arn,
+                        DefaultVersionId = one.default_version_id,
+                        AttachmentCount = one.attachment_count
                     ]
                 };
-                keyward_terminal::output::print_list(
+                print_list(
                     actions.format,
                     "Policies",
-                    &columns,
                     &Vec::from_iter(all.into_iter().flatten().map(row)),
                 );
                 Ok(())

@@ -4,10 +4,10 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::request_review::Warning;
 use keyward_api::responses::{OpenRequest, Preview};
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, outln, print_list};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::output::{Format, outln, print_rows};
+use keyward_terminal::{ConnectArgs, Failure, row};
 use serde::Serialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::key_access::{all_rows, print_preview};
 use super::{Actions, Request};
@@ -93,8 +93,8 @@ pub(super) fn print(review: &Review) {
         outln!("What changes:\n{}\n", lines.join("\n"));
     }
     if let Some(warnings) = &review.warnings {
-        let rows = warnings.iter().map(|one| vec![json!(one.rule), json!(one.message)]);
-        print_list(Format::Table, "", &["Warning", "Message"], &Vec::from_iter(rows));
+        let rows = warnings.iter().map(|one| row![Warning = one.rule, Message = one.message]);
+        print_rows(&Vec::from_iter(rows));
     }
     if let Some(preview) = &review.preview {
         outln!("\nWho gains and who loses:");

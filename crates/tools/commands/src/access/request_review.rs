@@ -1,7 +1,8 @@
 //! What an approver sees of a change, before the request itself.
 
 use keyward_api::request_review::{Change, DeletionReview, PolicyReview, RequestReview};
-use keyward_terminal::output::{Format, outln, print_fields, print_list};
+use keyward_terminal::output::{Format, outln, print_fields, print_rows, print_table};
+use keyward_terminal::{fields, row};
 use serde_json::json;
 
 use super::key_access::{cell, print_assumers, shown_name};
@@ -22,14 +23,13 @@ pub(super) fn print(review: &RequestReview) {
                 }
                 text => json!(text),
             };
-            vec![json!(it.what), on_one_line(it.before.as_deref()), on_one_line(after)]
+            row![
+                What = it.what,
+                Before = on_one_line(it.before.as_deref()),
+                After = on_one_line(after)
+            ]
         };
-        print_list(
-            Format::Table,
-            "",
-            &["What", "Before", "After"],
-            &Vec::from_iter(review.changes.iter().map(row)),
-        );
+        print_rows(&Vec::from_iter(review.changes.iter().map(row)));
     }
     review.policies.iter().for_each(print_policy);
     review.deletion.iter().for_each(print_deletion);
@@ -49,9 +49,11 @@ fn print_policy(review: &PolicyReview) {
         }
     }
     outln!("\nWhom it concerns:");
-    let rows =
-        review.affected.iter().map(|it| vec![shown_name(&it.name).into(), it.effect.text().into()]);
-    print_list(Format::Table, "", &["Principal", "Change"], &Vec::from_iter(rows));
+    let rows = review
+        .affected
+        .iter()
+        .map(|it| row![Principal = shown_name(&it.name), Change = it.effect.text()]);
+    print_rows(&Vec::from_iter(rows));
     if review.unlisted > 0 {
         outln!("and {} more", review.unlisted);
     }
@@ -64,7 +66,7 @@ fn print_deletion(review: &DeletionReview) {
     outln!("Who has used the key in the last 90 days, in this Region:");
     let columns = ["Principal", "Used", "LastUsedHour"];
     let rows = review.users.principals.iter().map(|one| columns.map(|it| cell(one, it)).into());
-    print_list(Format::Table, "", &columns, &Vec::from_iter(rows));
+    print_table(&columns, &Vec::from_iter(rows));
     if review.users.marker.is_some() {
         outln!("and possibly more: see `keyward key access --show used`");
     }
@@ -74,14 +76,14 @@ fn print_deletion(review: &DeletionReview) {
     outln!("\nWhat goes with it:");
     print_fields(
         Format::Table,
-        &[
-            ("KeySpec", json!(review.key_spec)),
-            ("KeyUsage", json!(review.key_usage)),
-            ("LastUsed", json!(review.last_used)),
-            ("Aliases", json!(review.aliases)),
-            ("Grants", json!(review.grants)),
-            ("Grantees", json!(review.grantees)),
-            ("StaysInRegions", json!(review.other_regions)),
+        &fields![
+            KeySpec = review.key_spec,
+            KeyUsage = review.key_usage,
+            LastUsed = review.last_used,
+            Aliases = review.aliases,
+            Grants = review.grants,
+            Grantees = review.grantees,
+            StaysInRegions = review.other_regions
         ],
     );
 }

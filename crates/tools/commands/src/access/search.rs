@@ -7,8 +7,8 @@ use clap::builder::PossibleValuesParser;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::{FoundIdentity, FoundKey, Searched};
 use keyward_model::{AccountId, KeyState, Timestamp};
-use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
-use keyward_terminal::{ConnectArgs, Failure};
+use keyward_terminal::output::{Format, errln, outln, print_columns, print_json};
+use keyward_terminal::{ConnectArgs, Failure, Fields, fields};
 use keyward_usage::time_text;
 use serde_json::Value;
 
@@ -60,7 +60,15 @@ impl KeySearchArgs {
         let cells = |it: &FoundKey| {
             key_cells(
                 it,
-                members!(it, key_id, account, aliases, key_state, last_used, tags, description),
+                fields![
+                    KeyId = it.key_id,
+                    Account = it.account,
+                    Aliases = it.aliases,
+                    KeyState = it.key_state,
+                    LastUsed = it.last_used,
+                    Tags = it.tags,
+                    Description = it.description
+                ],
             )
         };
         print(actions.format, &found, found.keys.iter().map(|key| &key.hidden), cells, &found.keys);
@@ -103,33 +111,39 @@ impl PrincipalSearchArgs {
                 if index > 0 {
                     outln!("");
                 }
-                actions.print_object(&members!(
-                    one,
-                    arn,
-                    kind,
-                    enabled,
-                    creation_date,
-                    description,
-                    home_region,
-                    certificate_expiry,
-                    attached_policies,
-                    inline_policies,
-                    groups,
-                    permissions_boundary,
-                    tags,
-                    hidden
-                ));
+                actions.print_object(&fields![
+                    Arn = one.arn,
+                    Kind = one.kind,
+                    Enabled = one.enabled,
+                    CreationDate = one.creation_date,
+                    Description = one.description,
+                    HomeRegion = one.home_region,
+                    CertificateExpiry = one.certificate_expiry,
+                    AttachedPolicies = one.attached_policies,
+                    InlinePolicies = one.inline_policies,
+                    Groups = one.groups,
+                    PermissionsBoundary = one.permissions_boundary,
+                    Tags = one.tags,
+                    Hidden = one.hidden
+                ]);
             }
             return Ok(());
         }
         let has_homes = all.iter().any(|one| one.home_region.is_some());
         let cells = |one: &FoundIdentity| {
-            let [arn, kind, (name, _), date] = members!(one, arn, kind, enabled, creation_date);
-            let mut cells =
-                vec![arn, kind, (name, one.enabled.map_or("?".into(), Value::from)), date];
-            cells.extend(
-                members!(one, home_region, certificate_expiry).into_iter().filter(|_| has_homes),
-            );
+            let enabled = one.enabled.map_or("?".into(), Value::from);
+            let mut cells = fields![
+                Arn = one.arn,
+                Kind = one.kind,
+                Enabled = enabled,
+                CreationDate = one.creation_date
+            ];
+            if has_homes {
+                cells.add(fields![
+                    HomeRegion = one.home_region,
+                    CertificateExpiry = one.certificate_expiry
+                ]);
+            }
             cells
         };
         print(actions.format, &found, all.iter().map(|one| &one.hidden), cells, all);
@@ -137,43 +151,48 @@ impl PrincipalSearchArgs {
     }
 }
 
-fn key_cells<const N: usize>(
-    key: &FoundKey,
-    members: [(String, Value); N],
-) -> Vec<(String, Value)> {
+fn key_cells(key: &FoundKey, members: Fields) -> Fields {
     let sees_use = key.hidden.iter().all(|one| one != "kms:GetKeyLastUsage");
-    let cell = |(name, value)| match value {
-        Value::Null if sees_use && name == "LastUsed" => (name, "never".into()),
-        Value::Null => (name, "?".into()),
-        value => (name, value),
+    let cell = |name, value: &Value| match value {
+        Value::Null if sees_use && name == "LastUsed" => "never".into(),
+        Value::Null => "?".into(),
+        value => value.clone(),
     };
-    members.map(cell).into()
+    members.iter().map(|(name, value)| (name, cell(name, value))).collect()
 }
 
 /// `keyward key list --long`.
 pub async fn list_keys(connect: &ConnectArgs) -> Result<(), Failure> {
     let found = all_rows(&Actions::as_principal(connect)?, Request::new(calls::SearchKeys)).await?;
     let cells = |one: &FoundKey| {
-        key_cells(one, members!(one, key_id, aliases, key_state, key_spec, last_used))
+        key_cells(
+            one,
+            fields![
+                KeyId = one.key_id,
+                Aliases = one.aliases,
+                KeyState = one.key_state,
+                KeySpec = one.key_spec,
+                LastUsed = one.last_used
+            ],
+        )
     };
     print(connect.output, &found, found.keys.iter().map(|key| &key.hidden), cells, &found.keys);
     Ok(())
 }
 
-fn print<'a, Row: Default>(
+fn print<'a, Found: Default>(
     format: Format,
     found: &impl Searched,
     hidden: impl Iterator<Item = &'a Vec<String>>,
-    cells: impl Fn(&Row) -> Vec<(String, Value)>,
-    all: &[Row],
+    cells: impl Fn(&Found) -> Fields,
+    all: &[Found],
 ) {
     if format == Format::Json {
         return print_json(super::key_access::without_paging(found));
     }
-    let (head, row) =
-        (cells(&Row::default()), |one| cells(one).into_iter().map(|(_, value)| value).collect());
-    let columns = Vec::from_iter(head.iter().map(|(name, _)| name.as_str()));
-    print_list(format, "", &columns, &Vec::from_iter(all.iter().map(row)));
+    let head = cells(&Found::default());
+    let columns = Vec::from_iter(head.iter().map(|(name, _)| name));
+    print_columns(&columns, &Vec::from_iter(all.iter().map(cells)));
     let missing: BTreeSet<_> = hidden.flatten().map(String::as_str).collect();
     if !missing.is_empty() {
         errln!("warning: some fields are hidden: they need {}", Vec::from_iter(missing).join(", "));

@@ -5,9 +5,8 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::ScopeOfService;
 use keyward_model::{ErrorCode, PrincipalArn, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{check_secret_output, errln, print_list};
-use serde_json::json;
+use keyward_terminal::{Failure, row};
 
 use super::{Actions, Request};
 use crate::{access_keys, principals};
@@ -164,20 +163,19 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
             _ if scope.is_some_and(|it| it.has_default_operations) => "default".to_owned(),
             Some(names) => names.join(","),
         };
-        rows.push(vec![
-            json!(name),
-            json!(principal.arn),
-            json!(if principal.disabled { "disabled" } else { "enabled" }),
-            json!(principal.home_region),
-            json!(operations),
-            json!(scope.and_then(|it| it.context_name.as_ref())),
+        rows.push(row![
+            Name = name,
+            Arn = principal.arn,
+            State = if principal.disabled { "disabled" } else { "enabled" },
+            HomeRegion = principal.home_region,
+            Operations = operations,
+            ContextName = scope.and_then(|it| it.context_name.as_ref())
         ]);
         if !principal.disabled {
             warn(&principal.arn, scope);
         }
     }
-    let columns = ["Name", "Arn", "State", "HomeRegion", "Operations", "ContextName"];
-    print_list(actions.format, "Services", &columns, &rows);
+    print_list(actions.format, "Services", &rows);
     Ok(())
 }
 

@@ -10,8 +10,8 @@ use flate2::write::GzEncoder;
 use keyward_audit::{ChainHead, cloudtrail_events};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, NodeId, Region, Timestamp};
-use keyward_terminal::Failure;
 use keyward_terminal::output::Format;
+use keyward_terminal::{Failure, Fields, fields};
 use keyward_usage::{Gap, GapKind};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -71,22 +71,22 @@ fn unstated() -> Vec<Gap> {
 
 impl ExportSummary {
     /// A table has only the number of gaps, because warnings describe them.
-    pub fn fields(&self, format: Format) -> Vec<(&'static str, Value)> {
+    pub fn fields(&self, format: Format) -> Fields {
         let gaps = match format {
             Format::Json => json!(self.not_covered),
             Format::Table => json!(self.not_covered.len()),
         };
-        vec![
-            ("Region", json!(self.region)),
-            ("Nodes", json!(self.nodes)),
-            ("Since", json!(self.since)),
-            ("Until", json!(self.until)),
-            ("Exported", json!(self.exported)),
-            ("Records", json!(self.records)),
-            ("NotChained", json!(self.not_chained)),
-            ("Digests", json!(self.digests)),
-            ("Complete", json!(self.not_covered.is_empty())),
-            ("NotCovered", gaps),
+        fields![
+            Region = self.region,
+            Nodes = self.nodes,
+            Since = self.since,
+            Until = self.until,
+            Exported = self.exported,
+            Records = self.records,
+            NotChained = self.not_chained,
+            Digests = self.digests,
+            Complete = self.not_covered.is_empty(),
+            NotCovered = gaps
         ]
     }
 }

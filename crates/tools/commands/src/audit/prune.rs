@@ -4,8 +4,7 @@ use clap::Args;
 use keyward_model::NodeId;
 use keyward_proto::v1;
 use keyward_terminal::output::{errln, print_list};
-use keyward_terminal::{ConnectArgs, Failure};
-use serde_json::json;
+use keyward_terminal::{ConnectArgs, Failure, row};
 
 use super::remote::RegionHeads;
 
@@ -26,6 +25,7 @@ pub struct PruneArgs {
 pub async fn prune(connect: &ConnectArgs, args: PruneArgs) -> Result<(), Failure> {
     let (client, PruneArgs { keep_days, without_backup, node }) = (connect.operator()?, args);
     let (mut rows, mut failures) = (Vec::new(), Vec::new());
+    let mut was_full = false;
     for node_id in RegionHeads::fetch(&client).await?.select(&node) {
         let request = v1::PruneAuditTrailRequest { node_id, keep_days, without_backup };
         let pruned = client.call(request);
@@ -44,18 +44,21 @@ pub async fn prune(connect: &ConnectArgs, args: PruneArgs) -> Result<(), Failure
                     if keep_days == 0 { "" } else { "lower --keep-days, or " }
                 )),
             ),
-            Ok(removed) => rows.push(vec![
-                json!(node_id),
-                json!(removed.is_some()),
-                json!(removed.unwrap_or(0)),
-            ]),
+            Ok(removed) => {
+                was_full |= removed.is_some();
+                rows.push(row![
+                    Node = node_id,
+                    WasNearlyFull = removed.is_some(),
+                    RemovedRecords = removed.unwrap_or(0)
+                ]);
+            }
             Err(error) => failures.push(Failure::from(error).about(format_args!("node {node_id}"))),
         }
     }
     if !rows.is_empty() {
-        print_list(connect.output, "Nodes", &["Node", "WasNearlyFull", "RemovedRecords"], &rows);
+        print_list(connect.output, "Nodes", &rows);
     }
-    if rows.iter().any(|row| row[1] == true) {
+    if was_full {
         errln!(
             "note: `keyward cluster status --check` shows in a few seconds whether that was enough"
         );

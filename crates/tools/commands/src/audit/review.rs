@@ -12,9 +12,8 @@ use keyward_client::Client;
 use keyward_client::DetailedError;
 use keyward_model::{AccountId, NodeId};
 use keyward_terminal::output::{Format, errln, print_fields, print_json};
-use keyward_terminal::{ConnectArgs, Failure, status_line};
+use keyward_terminal::{ConnectArgs, Failure, Fields, status_line};
 use serde::Serialize;
-use serde_json::json;
 
 use super::{TimeRange, parse_time};
 use crate::access::Request;
@@ -165,11 +164,11 @@ pub async fn review(connect: &ConnectArgs, args: ReviewArgs) -> Result<(), Failu
     };
     files.write(&review)?;
     match connect.output {
-        Format::Json => print_json(json!(review)),
+        Format::Json => print_json(&review),
         Format::Table => {
             print_fields(
                 Format::Table,
-                &review.summary().map(|(name, value)| (name, value.into())),
+                &Fields::from_iter(review.summary().map(|(name, value)| (name, value.into()))),
             );
             if args.save.is_empty() {
                 errln!("note: to see each key, add --save review.html or --save review.csv");

@@ -9,10 +9,9 @@ use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::NodeId;
-use keyward_terminal::output::{Format, objects, outln, print_done, print_json, print_list};
-use keyward_terminal::{ConnectArgs, Failure, with_spinner};
+use keyward_terminal::output::{Format, outln, print_columns, print_done, print_json};
+use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
 use keyward_usage::{Gap, GapKind};
-use serde_json::{Value, json};
 
 use super::remote::{RegionHeads, about_node, verify_node};
 use super::signing::{FileSigner, FileVerifier, write_new};
@@ -198,48 +197,39 @@ fn status(result: &Result<Verification, Failure>) -> &'static str {
 }
 
 fn print_results(format: Format, results: &[NodeResult], gaps: &[Gap]) {
-    const COLUMNS: [&str; 9] = [
-        "Node",
-        "Status",
-        "First",
-        "Last",
-        "Uncommitted",
-        "NotChained",
-        "Findings",
-        "OmittedFindings",
-        "Error",
-    ];
-    let shown = if format == Format::Json { COLUMNS.len() } else { 6 };
-    let (mut rows, mut details) = (Vec::new(), Vec::new());
+    let nodes = Vec::from_iter(results.iter().map(|(node, result)| {
+        let found = result.as_ref().ok();
+        fields![
+            Node = node,
+            Status = status(result),
+            First = found.map(|it| it.start.unwrap_or_default().sequence + 1),
+            Last = found.map(|it| it.last.sequence),
+            Uncommitted = found.map(uncommitted),
+            NotChained = found.map(|it| it.unchained),
+            Findings = found.map(|it| &it.findings),
+            OmittedFindings = found.map(|it| it.omitted_findings),
+            Error = result.as_ref().err().map(ToString::to_string)
+        ]
+    }));
+    if format == Format::Json {
+        return print_json(fields![Nodes = nodes, NotCovered = gaps]);
+    }
+    print_columns(&["Node", "Status", "First", "Last", "Uncommitted", "NotChained"], &nodes);
     for (node, result) in results {
-        let mut row = vec![json!(node), json!(status(result))];
         match result {
             Ok(found) => {
-                let (start, last) = (found.start.unwrap_or_default().sequence, found.last.sequence);
-                row.extend([
-                    json!(start + 1),
-                    json!(last),
-                    json!(uncommitted(found)),
-                    json!(found.unchained),
-                ]);
-                row.extend([json!(found.findings), json!(found.omitted_findings)]);
-                details.extend(found.findings.iter().map(|one| format!("node {node}: {one}")));
+                found
+                    .findings
+                    .iter()
+                    .for_each(|one| print_one_line(&format!("node {node}: {one}")));
                 if found.omitted_findings > 0 {
-                    details.push(format!("node {node}: {} more findings", found.omitted_findings));
+                    print_one_line(&format!(
+                        "node {node}: {} more findings",
+                        found.omitted_findings
+                    ));
                 }
             }
-            Err(failure) => {
-                row.resize(COLUMNS.len() - 1, Value::Null);
-                row.push(json!(failure.to_string()));
-                details.push(about_node(*node, &failure.to_string()));
-            }
+            Err(failure) => print_one_line(&about_node(*node, &failure.to_string())),
         }
-        row.resize(shown, Value::Null);
-        rows.push(row);
     }
-    if format == Format::Json {
-        return print_json(json!({"Nodes": objects(&COLUMNS, &rows), "NotCovered": gaps}));
-    }
-    print_list(format, "Nodes", &COLUMNS[..shown], &rows);
-    details.iter().for_each(|line| print_one_line(line));
 }

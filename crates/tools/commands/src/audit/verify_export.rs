@@ -9,9 +9,9 @@ use flate2::read::MultiGzDecoder;
 use keyward_audit::ChainHead;
 use keyward_env::{Env, RealEnv};
 use keyward_terminal::output::{Format, print_fields};
-use keyward_terminal::{Failure, with_spinner};
+use keyward_terminal::{Failure, fields, with_spinner};
 use serde::Deserialize;
-use serde_json::{Value, json};
+use serde_json::Value;
 
 use super::cloudtrail::{
     ChainPart, ExportSummary, LOG_START, LogFile, as_recorded, checksum, signing_string,
@@ -45,12 +45,12 @@ pub async fn verify_export(
     let (summary, findings) =
         checked.await.map_err(|error| Failure::new(format!("cannot read {name}: {error}")))?;
     let mut fields = summary.as_ref().map(|summary| summary.fields(format)).unwrap_or_default();
-    fields.push(("Status", json!(if findings.is_empty() { "intact" } else { "broken" })));
+    fields.add(fields![Status = if findings.is_empty() { "intact" } else { "broken" }]);
     if format == Format::Json {
         let findings = findings
             .iter()
-            .map(|(file, problem)| json!({"File": file.to_string_lossy(), "Problem": problem}));
-        fields.push(("Findings", findings.collect()));
+            .map(|(file, problem)| fields![File = file.to_string_lossy(), Problem = problem]);
+        fields.add(fields![Findings = findings.collect::<Vec<_>>()]);
     }
     print_fields(format, &fields);
     for (file, problem) in findings.iter().filter(|_| format == Format::Table) {

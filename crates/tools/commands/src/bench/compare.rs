@@ -5,8 +5,8 @@ use std::path::Path;
 
 use keyward_input::{Input, Kind};
 use keyward_load::compare::{Comparison, Figure, SavedRun};
-use keyward_terminal::Failure;
-use keyward_terminal::output::{Format, outln, print_fields, print_list};
+use keyward_terminal::output::{Format, outln, print_fields, print_table};
+use keyward_terminal::{Failure, fields};
 use serde_json::Value;
 
 use super::options::{BenchCommand, OPERATOR_OPTIONS, WEB_IDENTITY_OPTIONS, reject_options};
@@ -50,7 +50,7 @@ fn json(comparison: &Comparison) -> String {
 fn print(comparison: &Comparison) {
     let table = |columns: &[&str], rows: Vec<Vec<String>>| {
         let cells = |row: Vec<String>| row.into_iter().map(shortened).collect();
-        print_list(Format::Table, "", columns, &Vec::from_iter(rows.into_iter().map(cells)));
+        print_table(columns, &Vec::from_iter(rows.into_iter().map(cells)));
         outln!("");
     };
     table(&Comparison::RUN_COLUMNS, comparison.run_rows());
@@ -59,7 +59,7 @@ fn print(comparison: &Comparison) {
     }
     table(&Figure::COLUMNS, comparison.figures.iter().map(Figure::cells).collect());
     for note in comparison.warnings.iter().map(String::as_str).chain([comparison.method]) {
-        print_fields(Format::Table, &[("Note", note.into())]);
+        print_fields(Format::Table, &fields![Note = note]);
     }
 }
 

@@ -5,8 +5,7 @@ use keyward_client::Client;
 use keyward_model::AliasName;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, print_done, print_list};
-use keyward_terminal::{Exit, Failure};
-use serde_json::json;
+use keyward_terminal::{Exit, Failure, row};
 
 use super::by_alias;
 use crate::waiting;
@@ -107,11 +106,11 @@ pub async fn alias(
                     v1::ListAliasesRequest { key_id: key_id.clone(), limit: Some(100), marker };
                 let page = waiting(client.call(request)).await?;
                 rows.extend(page.aliases.into_iter().map(|a| {
-                    vec![
-                        json!(a.alias_name),
-                        json!(a.target_key_id),
-                        json!(date(a.last_updated_date.as_ref())),
-                        json!(a.alias_arn),
+                    row![
+                        AliasName = a.alias_name,
+                        TargetKeyId = a.target_key_id,
+                        LastUpdatedDate = date(a.last_updated_date.as_ref()),
+                        AliasArn = a.alias_arn
                     ]
                 }));
                 marker = page.next_marker;
@@ -119,8 +118,7 @@ pub async fn alias(
                     break;
                 }
             }
-            let columns = ["AliasName", "TargetKeyId", "LastUpdatedDate", "AliasArn"];
-            print_list(format, "Aliases", &columns, &rows);
+            print_list(format, "Aliases", &rows);
         }
     }
     Ok(())

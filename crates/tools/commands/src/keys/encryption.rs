@@ -7,9 +7,8 @@ use base64::engine::general_purpose::STANDARD as BASE64;
 use clap::Subcommand;
 use keyward_client::Client;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{self, Format, outln, print_fields};
-use serde_json::json;
+use keyward_terminal::{Failure, Fields, fields};
 
 use super::input::{read_base64, read_plaintext};
 use super::{context_map, parse_pair, print_result};
@@ -152,10 +151,7 @@ pub async fn run(
             };
             let response = waiting(client.call(request)).await?;
             let blob = BASE64.encode(&response.ciphertext_blob);
-            print_result(
-                format,
-                &[("CiphertextBlob", json!(blob)), ("KeyId", json!(response.key_id))],
-            );
+            print_result(format, &fields![CiphertextBlob = blob, KeyId = response.key_id]);
         }
         EncryptionCommand::Decrypt {
             input,
@@ -188,10 +184,10 @@ pub async fn run(
                 }
                 Format::Json => print_fields(
                     format,
-                    &[
-                        ("Plaintext", json!(BASE64.encode(&response.plaintext))),
-                        ("KeyId", json!(response.key_id)),
-                        ("KeyMaterialId", json!(response.key_material_id)),
+                    &fields![
+                        Plaintext = BASE64.encode(&response.plaintext),
+                        KeyId = response.key_id,
+                        KeyMaterialId = response.key_material_id
                     ],
                 ),
             }
@@ -225,17 +221,17 @@ pub async fn run(
             let blob = BASE64.encode(&response.ciphertext_blob);
             print_result(
                 format,
-                &[
-                    ("CiphertextBlob", json!(blob)),
-                    ("SourceKeyId", json!(response.source_key_id)),
-                    ("KeyId", json!(response.key_id)),
+                &fields![
+                    CiphertextBlob = blob,
+                    SourceKeyId = response.source_key_id,
+                    KeyId = response.key_id
                 ],
             );
         }
         EncryptionCommand::DataKey { key_id, without_plaintext, context, dry_run } => {
             let encryption_context = context_map(context)?;
             let key_spec = Some("AES_256".to_owned());
-            let mut fields = Vec::new();
+            let mut fields = Fields::default();
             if without_plaintext {
                 let request = v1::GenerateDataKeyWithoutPlaintextRequest {
                     key_id,
@@ -245,8 +241,10 @@ pub async fn run(
                     ..v1::GenerateDataKeyWithoutPlaintextRequest::default()
                 };
                 let response = waiting(client.call(request)).await?;
-                fields.push(("CiphertextBlob", json!(BASE64.encode(&response.ciphertext_blob))));
-                fields.push(("KeyId", json!(response.key_id)));
+                fields.add(fields![
+                    CiphertextBlob = BASE64.encode(&response.ciphertext_blob),
+                    KeyId = response.key_id
+                ]);
             } else {
                 let request = v1::GenerateDataKeyRequest {
                     key_id,
@@ -256,9 +254,11 @@ pub async fn run(
                     ..v1::GenerateDataKeyRequest::default()
                 };
                 let response = waiting(client.call(request)).await?;
-                fields.push(("Plaintext", json!(BASE64.encode(&response.plaintext))));
-                fields.push(("CiphertextBlob", json!(BASE64.encode(&response.ciphertext_blob))));
-                fields.push(("KeyId", json!(response.key_id)));
+                fields.add(fields![
+                    Plaintext = BASE64.encode(&response.plaintext),
+                    CiphertextBlob = BASE64.encode(&response.ciphertext_blob),
+                    KeyId = response.key_id
+                ]);
             }
             print_fields(format, &fields);
         }
@@ -271,11 +271,11 @@ pub async fn run(
                 v1::GenerateRandomRequest { number_of_bytes: Some(bytes), custom_key_store_id };
             let response = waiting(client.call(request)).await?;
             let text = BASE64.encode(&response.plaintext);
-            print_result(format, &[("Plaintext", json!(text))]);
+            print_result(format, &fields![Plaintext = text]);
         }
         EncryptionCommand::DataKeyPair { key_id, spec, without_plaintext, context, dry_run } => {
             let (encryption_context, key_pair_spec) = (context_map(context)?, spec);
-            let mut fields = Vec::new();
+            let mut fields = Fields::default();
             let (blob, public_key, key_id) = if without_plaintext {
                 let request = v1::GenerateDataKeyPairWithoutPlaintextRequest {
                     key_id,
@@ -295,15 +295,15 @@ pub async fn run(
                     ..Default::default()
                 };
                 let pair = waiting(client.call(request)).await?;
-                fields.push((
-                    "PrivateKeyPlaintext",
-                    json!(BASE64.encode(pair.private_key_plaintext)),
-                ));
+                fields
+                    .add(fields![PrivateKeyPlaintext = BASE64.encode(pair.private_key_plaintext)]);
                 (pair.private_key_ciphertext_blob, pair.public_key, pair.key_id)
             };
-            fields.push(("PrivateKeyCiphertextBlob", json!(BASE64.encode(blob))));
-            fields.push(("PublicKey", json!(BASE64.encode(public_key))));
-            fields.push(("KeyId", json!(key_id)));
+            fields.add(fields![
+                PrivateKeyCiphertextBlob = BASE64.encode(blob),
+                PublicKey = BASE64.encode(public_key),
+                KeyId = key_id
+            ]);
             print_fields(format, &fields);
         }
     }

@@ -3,9 +3,8 @@
 use clap::Subcommand;
 use keyward_client::Client;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::{Columns, Failure, Row, fields, row};
 
 use super::{context_map, parse_pair};
 use crate::waiting;
@@ -122,7 +121,7 @@ impl GrantCommand {
                 let grant = waiting(client.call(request)).await?;
                 print_fields(
                     format,
-                    &[("GrantId", json!(grant.grant_id)), ("GrantToken", json!(grant.grant_token))],
+                    &fields![GrantId = grant.grant_id, GrantToken = grant.grant_token],
                 );
             }
             Self::List { key_id, retiring_principal } => {
@@ -182,39 +181,27 @@ async fn list(
             break;
         }
     }
-    let columns = [
-        "GrantId",
-        "GranteePrincipal",
-        "Operations",
-        "Constraints",
-        "Name",
-        "RetiringPrincipal",
-        "CreationDate",
-        "KeyId",
-    ];
-    print_list(format, "Grants", &columns, &rows);
+    print_list(format, "Grants", &rows);
     Ok(())
 }
 
-fn row(grant: v1::GrantListEntry) -> Vec<Value> {
+fn row(grant: v1::GrantListEntry) -> Row<impl Columns + use<>> {
     let constraints = grant.constraints.map(|all| {
-        let members = [
-            ("EncryptionContextEquals", json!(all.encryption_context_equals)),
-            ("EncryptionContextSubset", json!(all.encryption_context_subset)),
-            ("SourceArn", json!(all.source_arn)),
+        let members = fields![
+            EncryptionContextEquals = all.encryption_context_equals,
+            EncryptionContextSubset = all.encryption_context_subset,
+            SourceArn = all.source_arn
         ];
-        Value::from_iter(
-            members.into_iter().filter(|(_, value)| !value.is_null() && *value != json!({})),
-        )
+        members.present().only(|_, value| value.as_object().is_none_or(|it| !it.is_empty()))
     });
-    vec![
-        json!(grant.grant_id),
-        json!(grant.grantee_service_principal.unwrap_or(grant.grantee_principal)),
-        json!(grant.operations),
-        json!(constraints),
-        json!(grant.name),
-        json!(grant.retiring_service_principal.or(grant.retiring_principal)),
-        json!(date(grant.creation_date.as_ref())),
-        json!(grant.key_id),
+    row![
+        GrantId = grant.grant_id,
+        GranteePrincipal = grant.grantee_service_principal.unwrap_or(grant.grantee_principal),
+        Operations = grant.operations,
+        Constraints = constraints,
+        Name = grant.name,
+        RetiringPrincipal = grant.retiring_service_principal.or(grant.retiring_principal),
+        CreationDate = date(grant.creation_date.as_ref()),
+        KeyId = grant.key_id
     ]
 }

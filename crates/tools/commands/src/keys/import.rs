@@ -10,8 +10,8 @@ use keyward_input::{Bytes, Input, InputError, Kind, Material, MaterialEncoding};
 use keyward_model::limits::IMPORT_TOKEN_DAYS;
 use keyward_model::{KeySpec, WrappingAlgorithm};
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, date, errln, print_fields};
+use keyward_terminal::{Failure, fields};
 use prost::Message;
 use ring::hmac;
 use serde_json::json;
@@ -149,11 +149,9 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
                     _ => pending.keep(&kept, error),
                 })?;
             pending.remove()?;
-            let mut fields = vec![
-                ("KeyId", json!(response.key_id)),
-                ("KeyMaterialId", json!(response.key_material_id)),
-            ];
-            fields.extend(valid_to.map(|at| ("ValidTo", json!(date(Some(&at))))));
+            let mut fields =
+                fields![KeyId = response.key_id, KeyMaterialId = response.key_material_id];
+            fields.extend(valid_to.map(|at| fields![ValidTo = date(Some(&at))]));
             print_fields(format, &fields);
         }
         ImportCommand::DeleteMaterial { key_id, material_id } => {
@@ -162,10 +160,7 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
             let response = waiting(client.call(request)).await?;
             print_fields(
                 format,
-                &[
-                    ("KeyId", json!(response.key_id)),
-                    ("KeyMaterialId", json!(response.key_material_id)),
-                ],
+                &fields![KeyId = response.key_id, KeyMaterialId = response.key_material_id],
             );
         }
     }

@@ -9,9 +9,8 @@ use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_model::Algorithm;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, print_fields};
-use serde_json::json;
+use keyward_terminal::{Failure, fields};
 
 use super::input::read_base64;
 use super::print_result;
@@ -60,10 +59,7 @@ pub async fn run(
     command: SharedSecretCommand,
 ) -> Result<(), Failure> {
     let print_secret = |secret: Vec<u8>, key_id: String| {
-        print_result(
-            format,
-            &[("SharedSecret", json!(BASE64.encode(secret))), ("KeyId", json!(key_id))],
-        );
+        print_result(format, &fields![SharedSecret = BASE64.encode(secret), KeyId = key_id]);
     };
     let encapsulation_algorithm = Algorithm::MlKem.to_string();
     match command {
@@ -89,10 +85,10 @@ pub async fn run(
             let ciphertext = BASE64.encode(response.shared_secret_ciphertext_blob);
             print_fields(
                 format,
-                &[
-                    ("SharedSecret", json!(BASE64.encode(response.shared_secret))),
-                    ("SharedSecretCiphertextBlob", json!(ciphertext)),
-                    ("KeyId", json!(response.key_id)),
+                &fields![
+                    SharedSecret = BASE64.encode(response.shared_secret),
+                    SharedSecretCiphertextBlob = ciphertext,
+                    KeyId = response.key_id
                 ],
             );
         }

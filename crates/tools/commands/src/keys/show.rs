@@ -2,65 +2,67 @@
 
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, outln, print_fields, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::{fields, row};
+use serde_json::json;
 
 pub(super) fn show_key(format: Format, key: Option<v1::KeyMetadata>) {
     let key = key.unwrap_or_default();
-    let mut fields = vec![
-        ("KeyId", json!(key.key_id)),
-        ("Arn", json!(key.arn)),
-        ("KeyState", json!(key.key_state)),
-        ("Enabled", json!(key.enabled)),
-        ("Description", json!(key.description)),
-        ("CreationDate", json!(date(key.creation_date.as_ref()))),
-        ("KeySpec", json!(key.key_spec)),
-        ("KeyUsage", json!(key.key_usage)),
-        ("Origin", json!(key.origin)),
-        ("MultiRegion", json!(key.multi_region)),
+    let mut fields = fields![
+        KeyId = key.key_id,
+        Arn = key.arn,
+        KeyState = key.key_state,
+        Enabled = key.enabled,
+        Description = key.description,
+        CreationDate = date(key.creation_date.as_ref()),
+        KeySpec = key.key_spec,
+        KeyUsage = key.key_usage,
+        Origin = key.origin,
+        MultiRegion = key.multi_region
     ];
-    fields.extend(key.custom_key_store_id.map(|id| ("CustomKeyStoreId", json!(id))));
-    fields.extend(key.cloud_hsm_cluster_id.map(|id| ("CloudHsmClusterId", json!(id))));
-    fields
-        .extend(key.xks_key_configuration.map(|it| ("XksKeyConfiguration", json!({"Id": it.id}))));
+    fields.extend(key.custom_key_store_id.map(|id| fields![CustomKeyStoreId = id]));
+    fields.extend(key.cloud_hsm_cluster_id.map(|id| fields![CloudHsmClusterId = id]));
+    fields.extend(
+        key.xks_key_configuration.map(|it| fields![XksKeyConfiguration = fields![Id = it.id]]),
+    );
     if !key.current_key_material_id.is_empty() {
-        fields.push(("CurrentKeyMaterialId", json!(key.current_key_material_id)));
+        fields.add(fields![CurrentKeyMaterialId = key.current_key_material_id]);
     }
-    let algorithms = [
-        ("EncryptionAlgorithms", key.encryption_algorithms),
-        ("SigningAlgorithms", key.signing_algorithms),
-        ("MacAlgorithms", key.mac_algorithms),
-        ("KeyAgreementAlgorithms", key.key_agreement_algorithms),
-        ("EncapsulationAlgorithms", key.encapsulation_algorithms),
+    let algorithms = fields![
+        EncryptionAlgorithms = key.encryption_algorithms,
+        SigningAlgorithms = key.signing_algorithms,
+        MacAlgorithms = key.mac_algorithms,
+        KeyAgreementAlgorithms = key.key_agreement_algorithms,
+        EncapsulationAlgorithms = key.encapsulation_algorithms
     ];
-    let algorithms = algorithms.into_iter().filter(|(_, names)| !names.is_empty());
-    fields.extend(algorithms.map(|(field, names)| (field, json!(names))));
-    fields.extend(key.expiration_model.map(|model| ("ExpirationModel", json!(model))));
-    fields.extend(key.valid_to.map(|at| ("ValidTo", json!(date(Some(&at))))));
+    fields.add(algorithms.only(|_, names| names.get(0).is_some()));
+    fields.extend(key.expiration_model.map(|model| fields![ExpirationModel = model]));
+    fields.extend(key.valid_to.map(|at| fields![ValidTo = date(Some(&at))]));
     if key.deletion_date.is_some() {
-        fields.push(("DeletionDate", json!(date(key.deletion_date.as_ref()))));
+        fields.add(fields![DeletionDate = date(key.deletion_date.as_ref())]);
     }
     if let Some(days) = key.pending_deletion_window_in_days {
-        fields.push(("PendingDeletionWindowInDays", json!(days)));
+        fields.add(fields![PendingDeletionWindowInDays = days]);
     }
     if let Some(configuration) = key.multi_region_configuration {
-        let one = |key: v1::MultiRegionKey| json!({"Arn": key.arn, "Region": key.region});
+        let one = |key: v1::MultiRegionKey| fields![Arn = key.arn, Region = key.region];
         let regions = |keys: Vec<v1::MultiRegionKey>| match format {
             Format::Json => json!(keys.into_iter().map(one).collect::<Vec<_>>()),
             Format::Table => json!(keys.into_iter().map(|key| key.region).collect::<Vec<_>>()),
         };
         if format == Format::Table {
-            fields.push(("Type", json!(configuration.multi_region_key_type)));
-            fields.push(("Primary", json!(configuration.primary_key.unwrap_or_default().region)));
-            fields.push(("Replicas", regions(configuration.replica_keys)));
+            fields.add(fields![
+                Type = configuration.multi_region_key_type,
+                Primary = configuration.primary_key.unwrap_or_default().region,
+                Replicas = regions(configuration.replica_keys)
+            ]);
         } else {
-            fields.push((
-                "MultiRegionConfiguration",
-                json!({
-                    "MultiRegionKeyType": configuration.multi_region_key_type,
-                    "PrimaryKey": one(configuration.primary_key.unwrap_or_default()),
-                    "ReplicaKeys": regions(configuration.replica_keys),
-                }),
-            ));
+            fields.add(fields![
+                MultiRegionConfiguration = fields![
+                    MultiRegionKeyType = configuration.multi_region_key_type,
+                    PrimaryKey = one(configuration.primary_key.unwrap_or_default()),
+                    ReplicaKeys = regions(configuration.replica_keys)
+                ]
+            ]);
         }
     }
     print_fields(format, &fields);
@@ -68,54 +70,49 @@ pub(super) fn show_key(format: Format, key: Option<v1::KeyMetadata>) {
 
 pub(super) fn show_replication(format: Format, status: &v1::GetKeyReplicationStatusResponse) {
     if format == Format::Json {
-        let regions: Vec<Value> = status
+        let regions: Vec<_> = status
             .regions
             .iter()
             .map(|one| {
-                json!({
-                    "Region": one.region,
-                    "Arn": one.arn,
-                    "Primary": one.primary,
-                    "Creating": one.creating,
-                    "UpToDate": one.up_to_date,
-                    "BehindMilliseconds": one.behind_milliseconds,
-                })
+                fields![
+                    Region = one.region,
+                    Arn = one.arn,
+                    Primary = one.primary,
+                    Creating = one.creating,
+                    UpToDate = one.up_to_date,
+                    BehindMilliseconds = one.behind_milliseconds
+                ]
             })
             .collect();
         print_fields(
             format,
-            &[
-                ("KeyId", json!(status.key_id)),
-                ("Epoch", json!(status.epoch)),
-                ("PrimaryRegion", json!(status.primary_region)),
-                ("OfferedTo", json!(status.offered_to)),
-                ("RotationWaits", json!(status.rotation_waits)),
-                ("Regions", json!(regions)),
-                ("Change", json!(status.change)),
+            &fields![
+                KeyId = status.key_id,
+                Epoch = status.epoch,
+                PrimaryRegion = status.primary_region,
+                OfferedTo = status.offered_to,
+                RotationWaits = status.rotation_waits,
+                Regions = regions,
+                Change = status.change
             ],
         );
         return;
     }
-    let mut fields = vec![
-        ("KeyId", json!(status.key_id)),
-        ("Primary", json!(format!("{} (epoch {})", status.primary_region, status.epoch))),
+    let mut fields = fields![
+        KeyId = status.key_id,
+        Primary = format!("{} (epoch {})", status.primary_region, status.epoch)
     ];
     if let Some(to) = &status.offered_to {
-        fields.push(("OfferedTo", json!(to)));
+        fields.add(fields![OfferedTo = to]);
     }
     if status.rotation_waits {
-        fields.push((
-            "Rotation",
-            json!(
-                "waits until every Region has the new material. To continue without an unreachable \
-                 Region: keyward key rotate KEY --without-region REGION"
-            ),
-        ));
+        fields.add(fields![Rotation = "waits until every Region has the new material. To continue without an unreachable \
+                 Region: keyward key rotate KEY --without-region REGION"]);
     }
-    fields.push(("Change", json!(status.change)));
+    fields.add(fields![Change = status.change]);
     print_fields(format, &fields);
     outln!("");
-    let rows: Vec<Vec<Value>> = status
+    let rows: Vec<_> = status
         .regions
         .iter()
         .map(|one| {
@@ -125,45 +122,52 @@ pub(super) fn show_replication(format: Format, status: &v1::GetKeyReplicationSta
                 (_, _, Some(ms)) => format!("behind by {:.1} s", ms as f64 / 1000.0),
                 _ => "behind".to_owned(),
             };
-            vec![
-                json!(one.region),
-                json!(if one.primary { "primary" } else { "replica" }),
-                json!(state),
+            row![
+                Region = one.region,
+                Role = if one.primary { "primary" } else { "replica" },
+                State = state
             ]
         })
         .collect();
-    print_list(format, "Regions", &["Region", "Role", "State"], &rows);
+    print_list(format, "Regions", &rows);
 }
 
 pub(super) fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResponse) {
     let deleted = status.deleted_date.is_some();
     let until = status.in_backups_until.map(|at| date(Some(&at)));
     if format == Format::Json {
-        let nodes: Vec<Value> = status
+        let nodes: Vec<_> = status
             .nodes
             .iter()
-            .map(|n| json!({"Node": n.node_id, "Address": n.address, "Reachable": n.reachable, "Purged": n.purged}))
+            .map(|n| {
+                fields![
+                    Node = n.node_id,
+                    Address = n.address,
+                    Reachable = n.reachable,
+                    Purged = n.purged
+                ]
+            })
             .collect();
         print_fields(
             format,
-            &[
-                ("KeyId", json!(status.key_id)),
-                ("KeyState", json!(status.key_state)),
-                ("DeletionDate", json!(date(status.deletion_date.as_ref()))),
-                ("DeletedDate", json!(date(status.deleted_date.as_ref()))),
-                ("InBackups", json!(status.in_backups)),
-                ("InBackupsUntil", json!(until)),
-                ("Nodes", json!(nodes)),
+            &fields![
+                KeyId = status.key_id,
+                KeyState = status.key_state,
+                DeletionDate = date(status.deletion_date.as_ref()),
+                DeletedDate = date(status.deleted_date.as_ref()),
+                InBackups = status.in_backups,
+                InBackupsUntil = until,
+                Nodes = nodes
             ],
         );
         return;
     }
-    let mut fields = vec![("KeyId", json!(status.key_id)), ("KeyState", json!(status.key_state))];
+    let mut fields = fields![KeyId = status.key_id, KeyState = status.key_state];
     if status.deletion_date.is_some() {
-        fields.push(("DeletionDate", json!(date(status.deletion_date.as_ref()))));
+        fields.add(fields![DeletionDate = date(status.deletion_date.as_ref())]);
     }
     if deleted {
-        fields.push(("DeletedDate", json!(date(status.deleted_date.as_ref()))));
+        fields.add(fields![DeletedDate = date(status.deleted_date.as_ref())]);
     }
     let held = match (status.in_backups, until) {
         (None, _) => "unknown: no backup job has reported its retention".to_owned(),
@@ -171,13 +175,13 @@ pub(super) fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResp
         (Some(true), Some(until)) => format!("until about {until}"),
         (Some(true), None) => "yes, and no retention is known to remove it".to_owned(),
     };
-    fields.extend(status.deletion_date.map(|_| ("InBackups", json!(held))));
+    fields.extend(status.deletion_date.map(|_| fields![InBackups = held]));
     print_fields(format, &fields);
     if !deleted {
         return;
     }
     outln!("");
-    let rows: Vec<Vec<Value>> = status
+    let rows: Vec<_> = status
         .nodes
         .into_iter()
         .map(|node| {
@@ -186,10 +190,10 @@ pub(super) fn show_deletion(format: Format, status: v1::GetKeyDeletionStatusResp
                 (false, true) => "still being purged",
                 (false, false) => "not reachable: unknown",
             };
-            vec![json!(node.node_id), json!(node.address), json!(state)]
+            row![Node = node.node_id, Address = node.address, Material = state]
         })
         .collect();
-    print_list(format, "Nodes", &["Node", "Address", "Material"], &rows);
+    print_list(format, "Nodes", &rows);
     outln!(
         "\nBackups taken before the deletion still hold the key. InBackups counts neither copies nor the old versions in a bucket."
     );

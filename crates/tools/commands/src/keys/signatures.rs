@@ -9,8 +9,7 @@ use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_done, print_fields};
-use keyward_terminal::{Failure, pem};
-use serde_json::json;
+use keyward_terminal::{Failure, fields, pem};
 
 use super::input::{if_too_long, read_base64};
 use super::print_result;
@@ -134,10 +133,10 @@ pub async fn run(
             let response = waiting(client.call(request)).await?;
             print_result(
                 format,
-                &[
-                    ("Signature", json!(BASE64.encode(response.signature))),
-                    ("SigningAlgorithm", json!(response.signing_algorithm)),
-                    ("KeyId", json!(response.key_id)),
+                &fields![
+                    Signature = BASE64.encode(response.signature),
+                    SigningAlgorithm = response.signing_algorithm,
+                    KeyId = response.key_id
                 ],
             );
         }
@@ -165,10 +164,10 @@ pub async fn run(
             let response = waiting(client.call(request)).await?;
             print_result(
                 format,
-                &[
-                    ("Mac", json!(BASE64.encode(response.mac))),
-                    ("MacAlgorithm", json!(response.mac_algorithm)),
-                    ("KeyId", json!(response.key_id)),
+                &fields![
+                    Mac = BASE64.encode(response.mac),
+                    MacAlgorithm = response.mac_algorithm,
+                    KeyId = response.key_id
                 ],
             );
         }
@@ -194,11 +193,11 @@ pub async fn run(
                     .for_each(|line| outln!("{line}")),
                 Format::Json => print_fields(
                     format,
-                    &[
-                        ("PublicKey", json!(BASE64.encode(response.public_key))),
-                        ("KeySpec", json!(response.key_spec)),
-                        ("KeyUsage", json!(response.key_usage)),
-                        ("KeyId", json!(response.key_id)),
+                    &fields![
+                        PublicKey = BASE64.encode(response.public_key),
+                        KeySpec = response.key_spec,
+                        KeyUsage = response.key_usage,
+                        KeyId = response.key_id
                     ],
                 ),
             }

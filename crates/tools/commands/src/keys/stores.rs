@@ -14,9 +14,8 @@ use keyward_model::{
 };
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, print_done, print_fields, print_list};
-use keyward_terminal::prompt;
 use keyward_terminal::{Exit, Failure, pem, with_spinner};
-use serde_json::json;
+use keyward_terminal::{fields, prompt, row};
 
 /// The first and the longest pause between two looks at a store that connects. AWS's quota allows
 /// five looks a second.
@@ -178,33 +177,30 @@ pub(super) async fn id_of(client: &Client, store: &str) -> Result<String, Failur
 }
 
 fn show(format: Format, store: v1::CustomKeyStoresListEntry) {
-    let mut fields = vec![
-        ("CustomKeyStoreId", json!(store.custom_key_store_id)),
-        ("CustomKeyStoreName", json!(store.custom_key_store_name)),
-        ("CustomKeyStoreType", json!(store.custom_key_store_type)),
-        ("CreationDate", json!(date(store.creation_date.as_ref()))),
-        ("ConnectionState", json!(store.connection_state)),
+    let mut fields = fields![
+        CustomKeyStoreId = store.custom_key_store_id,
+        CustomKeyStoreName = store.custom_key_store_name,
+        CustomKeyStoreType = store.custom_key_store_type,
+        CreationDate = date(store.creation_date.as_ref()),
+        ConnectionState = store.connection_state
     ];
-    let optional = [
-        ("ConnectionErrorCode", store.connection_error_code),
-        ("ConnectionErrorMessage", store.connection_error_message),
-        ("CloudHsmClusterId", store.cloud_hsm_cluster_id),
-        (
-            "TrustAnchorCertificate",
-            store.trust_anchor_certificate.filter(|_| format == Format::Json),
-        ),
+    let optional = fields![
+        ConnectionErrorCode = store.connection_error_code,
+        ConnectionErrorMessage = store.connection_error_message,
+        CloudHsmClusterId = store.cloud_hsm_cluster_id,
+        TrustAnchorCertificate = store.trust_anchor_certificate.filter(|_| format == Format::Json)
     ];
-    fields.extend(optional.into_iter().filter_map(|(name, text)| Some((name, json!(text?)))));
+    fields.add(optional.present());
     if let Some(proxy) = store.xks_proxy_configuration {
-        let proxy = [
-            ("Connectivity", json!(proxy.connectivity)),
-            ("UriEndpoint", json!(proxy.uri_endpoint)),
-            ("UriPath", json!(proxy.uri_path)),
-            ("AccessKeyId", json!(proxy.access_key_id)),
+        let proxy = fields![
+            Connectivity = proxy.connectivity,
+            UriEndpoint = proxy.uri_endpoint,
+            UriPath = proxy.uri_path,
+            AccessKeyId = proxy.access_key_id
         ];
         match format {
-            Format::Json => fields.push(("XksProxyConfiguration", proxy.into_iter().collect())),
-            Format::Table => fields.extend(proxy),
+            Format::Json => fields.add(fields![XksProxyConfiguration = proxy]),
+            Format::Table => fields.add(proxy),
         }
     }
     print_fields(format, &fields);
@@ -241,12 +237,12 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
         let request = v1::DescribeCustomKeyStoresRequest { marker, ..Default::default() };
         let page = waiting(client.call(request)).await?;
         rows.extend(page.custom_key_stores.into_iter().map(|store| {
-            vec![
-                json!(store.custom_key_store_id),
-                json!(store.custom_key_store_name),
-                json!(store.custom_key_store_type),
-                json!(store.connection_state),
-                json!(store.connection_error_message.or(store.connection_error_code)),
+            row![
+                CustomKeyStoreId = store.custom_key_store_id,
+                CustomKeyStoreName = store.custom_key_store_name,
+                CustomKeyStoreType = store.custom_key_store_type,
+                ConnectionState = store.connection_state,
+                Problem = store.connection_error_message.or(store.connection_error_code)
             ]
         }));
         marker = page.next_marker;
@@ -254,14 +250,7 @@ async fn list(client: &Client, format: Format) -> Result<(), Failure> {
             break;
         }
     }
-    let columns = [
-        "CustomKeyStoreId",
-        "CustomKeyStoreName",
-        "CustomKeyStoreType",
-        "ConnectionState",
-        "Problem",
-    ];
-    print_list(format, "CustomKeyStores", &columns, &rows);
+    print_list(format, "CustomKeyStores", &rows);
     Ok(())
 }
 
@@ -320,7 +309,7 @@ impl KeyStoreCommand {
         match self {
             Self::Create { name, backend, trust_anchor } => {
                 let id = create(client, name, backend, trust_anchor).await?;
-                print_fields(format, &[("CustomKeyStoreId", json!(id))]);
+                print_fields(format, &fields![CustomKeyStoreId = id]);
                 if format == Format::Table {
                     errln!("to use it: keyward key-store connect {id}");
                 }

@@ -2,14 +2,8 @@
 
 use keyward_client::{Client, Retry};
 use keyward_proto::v1;
-use keyward_terminal::Failure;
-use keyward_terminal::output::{
-    Format, date, objects, outln, print_done, print_fields, print_list,
-};
-use serde_json::{Value, json};
-
-const OVERDUE: [&str; 3] = ["KeyId", "Date", "KeyMaterialId"];
-const CONFLICTS: [&str; 4] = ["Region", "Subject", "Kind", "Noticed"];
+use keyward_terminal::output::{Format, date, outln, print_done, print_fields, print_rows};
+use keyward_terminal::{Columns, Failure, Row, fields, row};
 
 /// Returns the Region's history, and what waits for a decision.
 pub async fn describe(client: &Client) -> Result<v1::DescribeHistoryResponse, Failure> {
@@ -43,53 +37,56 @@ pub async fn show(client: &Client, format: Format, check: bool) -> Result<(), Fa
     Ok(())
 }
 
+fn section(text: &str, rows: &[Row<impl Columns>]) {
+    if !rows.is_empty() {
+        outln!("\n{text}\n");
+        print_rows(rows);
+    }
+}
+
 fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: u64) {
     let overdue = history.overdue.iter().map(|one| {
-        vec![json!(one.key_id), json!(date(one.date.as_ref())), json!(one.key_material_id)]
+        row![
+            KeyId = one.key_id,
+            Date = date(one.date.as_ref()),
+            KeyMaterialId = one.key_material_id
+        ]
     });
-    let overdue: Vec<Vec<Value>> = overdue.collect();
+    let overdue: Vec<_> = overdue.collect();
     let conflicts = history.conflicts.iter().map(|one| {
         let noticed = date(one.noticed_date.as_ref());
-        vec![json!(one.region), json!(one.subject), json!(one.kind), json!(noticed)]
+        row![Region = one.region, Subject = one.subject, Kind = one.kind, Noticed = noticed]
     });
-    let conflicts: Vec<Vec<Value>> = conflicts.collect();
-    let mut fields = vec![
-        ("History", json!(history.history)),
-        ("Cause", json!(history.cause)),
-        ("Began", json!(history.began_date.as_ref().map(|began| date(Some(began))))),
-        ("OverdueCount", json!(history.overdue_count)),
-        ("ClosedKeyCount", json!(history.closed_count)),
-        ("ConflictCount", json!(open_conflicts)),
-        ("LastConflict", json!(history.conflict_count)),
-        ("UncheckedRegions", json!(history.unchecked_regions)),
-        ("UnmergedSnapshots", json!(history.unmerged_snapshots)),
+    let conflicts: Vec<_> = conflicts.collect();
+    let mut fields = fields![
+        History = history.history,
+        Cause = history.cause,
+        Began = history.began_date.as_ref().map(|began| date(Some(began))),
+        OverdueCount = history.overdue_count,
+        ClosedKeyCount = history.closed_count,
+        ConflictCount = open_conflicts,
+        LastConflict = history.conflict_count,
+        UncheckedRegions = history.unchecked_regions,
+        UnmergedSnapshots = history.unmerged_snapshots
     ];
     if format == Format::Json {
-        fields.extend([
-            ("Overdue", json!(objects(&OVERDUE, &overdue))),
-            ("ClosedKeys", json!(history.closed_keys)),
-            ("Conflicts", json!(objects(&CONFLICTS, &conflicts))),
+        fields.add(fields![
+            Overdue = overdue,
+            ClosedKeys = history.closed_keys,
+            Conflicts = conflicts
         ]);
         return print_fields(format, &fields);
     }
     print_fields(format, &fields);
-    let section = |text: &str, columns: &[&str], rows: &[Vec<Value>]| {
-        if !rows.is_empty() {
-            outln!("\n{text}\n");
-            print_list(format, "", columns, rows);
-        }
-    };
     section(
         "These deletions and expiries are overdue, and their keys are unusable. Each waits for seven more days, since it may no\n\
          longer be wanted. Cancel it or import the material again, or confirm it: keyward region confirm-deletions KEY",
-        &OVERDUE,
         &overdue,
     );
-    let closed: Vec<_> = history.closed_keys.iter().map(|arn| vec![json!(arn)]).collect();
+    let closed: Vec<_> = history.closed_keys.iter().map(|arn| row![KeyId = arn]).collect();
     section(
         "These keys have returned from another Region without their policies. A key administrator opens each one:\n\
          keyward key reopen KEY POLICY_FILE",
-        &["KeyId"],
         &closed,
     );
     let text = format!(
@@ -98,13 +95,13 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
          Then: keyward region dismiss-conflicts {}",
         history.conflict_count
     );
-    section(&text, &CONFLICTS, &conflicts);
+    section(&text, &conflicts);
 }
 
 pub async fn confirm(client: &Client, format: Format, key_ids: Vec<String>) -> Result<(), Failure> {
     let request = v1::ConfirmDeletionsRequest { key_ids };
     let confirmed = client.call(request);
-    print_fields(format, &[("Deleted", json!(confirmed.await?.deleted))]);
+    print_fields(format, &fields![Deleted = confirmed.await?.deleted]);
     Ok(())
 }
 

@@ -4,7 +4,7 @@ use clap::Args;
 use keyward_model::AccountId;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::{Fields, fields, row};
 
 /// The options that make a link narrow.
 #[derive(Args)]
@@ -32,16 +32,13 @@ impl TrustOptions {
 pub(super) fn fields(
     trust: Option<&v1::LinkTrust>,
     exposed: Option<&v1::ExposedAccessKeys>,
-) -> [(&'static str, Value); 3] {
+) -> Fields {
     let entries = exposed.iter().flat_map(|exposed| &exposed.entries);
-    let entries = entries.map(|key| json!({"AccessKeyId": key.access_key_id, "Arn": key.arn}));
-    [
-        (
-            "Trust",
-            json!(trust.map(|trust| json!({"Accounts": trust.accounts, "Keys": trust.keys}))),
-        ),
-        ("AccessKeysToReplace", entries.collect()),
-        ("AccessKeysToReplaceCount", json!(exposed.map_or(0, |exposed| exposed.count))),
+    let entries = entries.map(|key| fields![AccessKeyId = key.access_key_id, Arn = key.arn]);
+    fields![
+        Trust = trust.map(|trust| fields![Accounts = trust.accounts, Keys = trust.keys]),
+        AccessKeysToReplace = entries.collect::<Vec<_>>(),
+        AccessKeysToReplaceCount = exposed.map_or(0, |exposed| exposed.count)
     ]
 }
 
@@ -75,8 +72,7 @@ pub(super) fn print(
     exposed: Option<&v1::ExposedAccessKeys>,
 ) {
     if format == Format::Json {
-        let all: Vec<_> =
-            [("Region", json!(region))].into_iter().chain(fields(trust, exposed)).collect();
+        let all = fields![Region = region].and(fields(trust, exposed));
         return print_fields(format, &all);
     }
     if let Some(v1::LinkTrust { accounts, keys }) = trust {
@@ -86,9 +82,9 @@ pub(super) fn print(
         outln!("Warning: {warning}");
     }
     if let Some(exposed) = exposed.filter(|exposed| exposed.count > 0) {
-        let row = |key: &v1::ExposedAccessKey| vec![json!(key.access_key_id), json!(key.arn)];
+        let row = |key: &v1::ExposedAccessKey| row![AccessKeyId = key.access_key_id, Arn = key.arn];
         let rows: Vec<_> = exposed.entries.iter().map(row).collect();
-        print_list(format, "AccessKeysToReplace", &["AccessKeyId", "Arn"], &rows);
+        print_list(format, "AccessKeysToReplace", &rows);
         if exposed.count > rows.len() as u64 {
             outln!("`keyward region status` lists the next ones once these are deleted.");
         }

@@ -4,13 +4,10 @@ use std::time::Duration;
 
 use keyward_backup::format_time;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
-use keyward_terminal::output::{Format, errln, objects, outln, print_fields, print_list};
-use serde_json::{Value, json};
+use keyward_terminal::output::{Format, errln, outln, print_fields, print_list};
+use keyward_terminal::{Columns, Failure, Row, fields, row};
 
 use super::restore::Copy;
-
-const COLUMNS: [&str; 3] = ["KeyArn", "KeyMaterialId", "Reason"];
 
 /// What the node has found.
 #[derive(Default)]
@@ -96,29 +93,33 @@ impl Report {
                  than the last backup, the store lacks its end",
             );
         }
-        let mut fields = vec![
-            ("Verdict", json!(self.copy.verdict)),
-            ("Snapshot", json!(self.copy.location)),
-            ("Region", json!(self.copy.header.region)),
-            ("Taken", json!(format_time(self.copy.header.taken_ms))),
-            ("AgeSeconds", json!(self.age.as_secs())),
-            ("HistoriesMerged", json!(self.copy.merged)),
-            ("Keys", json!(keys)),
-            ("KeysLost", json!(self.copy.lost_keys)),
-            ("MaterialsPassed", json!(passed)),
-            ("RemovedLeftovers", json!(removed_leftovers)),
-            ("Passed", json!(problems.is_empty())),
+        let mut fields = fields![
+            Verdict = self.copy.verdict,
+            Snapshot = self.copy.location,
+            Region = self.copy.header.region,
+            Taken = format_time(self.copy.header.taken_ms),
+            AgeSeconds = self.age.as_secs(),
+            HistoriesMerged = self.copy.merged,
+            Keys = keys,
+            KeysLost = self.copy.lost_keys,
+            MaterialsPassed = passed,
+            RemovedLeftovers = removed_leftovers,
+            Passed = problems.is_empty()
         ];
-        let lists = [("Untested", rows(untested)), ("Failed", rows(failed))];
         if format == Format::Json {
-            fields.extend(lists.iter().map(|(name, rows)| (*name, json!(objects(&COLUMNS, rows)))));
-            fields.extend([("Warnings", json!(warnings)), ("Problems", json!(problems))]);
+            fields.add(fields![
+                Untested = rows(untested),
+                Failed = rows(failed),
+                Warnings = warnings,
+                Problems = problems
+            ]);
             print_fields(format, &fields);
         } else {
             print_fields(format, &fields);
+            let lists = [("Untested", rows(untested)), ("Failed", rows(failed))];
             for (name, rows) in lists.iter().filter(|(_, rows)| !rows.is_empty()) {
                 outln!("\n{name}:");
-                print_list(format, name, &COLUMNS, rows);
+                print_list(format, name, rows);
             }
             warnings.iter().for_each(|warning| errln!("warning: {warning}"));
         }
@@ -130,9 +131,9 @@ impl Report {
     }
 }
 
-fn rows(findings: &[v1::MaterialFinding]) -> Vec<Vec<Value>> {
+fn rows(findings: &[v1::MaterialFinding]) -> Vec<Row<impl Columns + use<>>> {
     let row = |it: &v1::MaterialFinding| {
-        vec![json!(it.key_arn), json!(it.key_material_id), json!(it.reason)]
+        row![KeyArn = it.key_arn, KeyMaterialId = it.key_material_id, Reason = it.reason]
     };
     findings.iter().map(row).collect()
 }

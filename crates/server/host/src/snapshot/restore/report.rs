@@ -7,6 +7,7 @@ use keyward_authority::fingerprint;
 use keyward_env::{Env, RealEnv};
 use keyward_model::KeyId;
 use keyward_terminal::output::{Format, errln, outln, print_fields};
+use keyward_terminal::{Fields, fields};
 use serde_json::{Value, json};
 
 use super::plan::Plan;
@@ -14,8 +15,6 @@ use super::verdict::Verdict;
 use super::warnings::warnings;
 use super::{RestoreArgs, StoreContents};
 use crate::snapshot::inspect::format_time;
-
-type Fields = Vec<(&'static str, Value)>;
 
 pub struct Report<'a> {
     pub format: Format,
@@ -29,15 +28,14 @@ fn strings<T: ToString>(items: impl IntoIterator<Item = T>) -> Value {
 }
 
 /// Drops the fields that say nothing, which would bury the others in a table.
-fn without_empty(mut fields: Fields) -> Fields {
-    fields.retain(|(name, value)| match value {
+fn without_empty(fields: Fields) -> Fields {
+    fields.only(|name, value| match value {
         Value::Null => false,
         Value::Array(all) => !all.is_empty(),
-        Value::Number(_) => *value != 0 || *name == "Keys",
-        Value::Bool(is_so) => *is_so || *name == "BackupRule",
+        Value::Number(_) => *value != 0 || name == "Keys",
+        Value::Bool(is_so) => *is_so || name == "BackupRule",
         _ => true,
-    });
-    fields
+    })
 }
 
 impl Report<'_> {
@@ -48,7 +46,7 @@ impl Report<'_> {
     /// Prints the plan. In JSON, a restore that goes on prints it with its result instead.
     pub fn print_plan(&self) {
         match self.format {
-            Format::Json if self.args.dry_run => self.print_json(Vec::new()),
+            Format::Json if self.args.dry_run => self.print_json(Fields::default()),
             Format::Json => {}
             Format::Table => {
                 let back = self.args.later.newest.as_ref().map(|_| self.as_of());
@@ -67,18 +65,18 @@ impl Report<'_> {
     pub fn print_result(&self, moved_aside: &[PathBuf]) {
         let Plan { config, first, changes, .. } = self.plan;
         let path = std::path::absolute(&self.args.node.config).ok().filter(|path| path.exists());
-        let mut fields = vec![
-            ("History", json!(hex::encode(changes.history))),
-            ("NodeId", json!(first.node)),
-            ("MovedAside", strings(moved_aside.iter().map(|path| path.display()))),
-            ("Config", json!(path)),
-            ("Ca", json!(config.tls.authority)),
+        let mut fields = fields![
+            History = hex::encode(changes.history),
+            NodeId = first.node,
+            MovedAside = strings(moved_aside.iter().map(|path| path.display())),
+            Config = path,
+            Ca = config.tls.authority
         ];
         if let Some(operator) = &first.operator {
-            fields.extend([
-                ("OperatorArn", json!(operator.arn.as_str())),
-                ("OperatorCert", json!(operator.certificate_file)),
-                ("OperatorKey", json!(operator.key_file)),
+            fields.add(fields![
+                OperatorArn = operator.arn.as_str(),
+                OperatorCert = operator.certificate_file,
+                OperatorKey = operator.key_file
             ]);
         }
         if self.format == Format::Json {
@@ -91,9 +89,9 @@ impl Report<'_> {
 
     fn print_json(&self, result: Fields) {
         let warnings = json!(warnings(self.args, self.store, self.plan));
-        let verdict = vec![("Verdict", json!(self.verdict().name()))];
-        let rest = vec![("DryRun", json!(self.args.dry_run)), ("Warnings", warnings)];
-        print_fields(Format::Json, &[verdict, self.plan_fields(), result, rest].concat());
+        let verdict = fields![Verdict = self.verdict().name()];
+        let rest = fields![DryRun = self.args.dry_run, Warnings = warnings];
+        print_fields(Format::Json, &verdict.and(self.plan_fields()).and(result).and(rest));
     }
 
     /// Returns the time of the state that is restored.
@@ -107,25 +105,25 @@ impl Report<'_> {
         let verified = backup.token_count + ended.merged.materials.len() as u64;
         let recovery_key = result.recovery_key.as_ref().map(|key| fingerprint(&key.public_key));
         let lost_nodes = result.lost.iter().map(|(node, at)| format!("node {node} ({at})"));
-        let summary = vec![
-            ("Region", json!(header.region)),
-            ("RegionId", json!(header.region_id)),
-            ("Rehearsal", json!(self.args.rehearsal)),
-            ("AsOf", json!(self.as_of())),
-            ("Reached", json!(format_time(header.taken_ms))),
-            ("AgeSeconds", json!(RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000)),
-            ("NewerSnapshot", json!(newer_snapshot)),
-            ("HistoriesMerged", json!(ends.merged)),
-            ("HistoriesNotMerged", strings(ends.unmerged.iter().map(|end| &end.name))),
-            ("StoreChecked", json!(self.store_check())),
-            ("AuditChecked", json!(self.audit_check())),
-            ("Keys", json!(result.key_count())),
-            ("KeyMaterialsVerified", json!(verified)),
-            ("RecoveryKey", json!(recovery_key.map(hex::encode))),
-            ("BackupRule", json!(result.journal().is_required)),
-            ("LostNodes", strings(lost_nodes)),
+        let summary = fields![
+            Region = header.region,
+            RegionId = header.region_id,
+            Rehearsal = self.args.rehearsal,
+            AsOf = self.as_of(),
+            Reached = format_time(header.taken_ms),
+            AgeSeconds = RealEnv.wall_now_ms().saturating_sub(header.taken_ms) / 1000,
+            NewerSnapshot = newer_snapshot,
+            HistoriesMerged = ends.merged,
+            HistoriesNotMerged = strings(ends.unmerged.iter().map(|end| &end.name)),
+            StoreChecked = self.store_check(),
+            AuditChecked = self.audit_check(),
+            Keys = result.key_count(),
+            KeyMaterialsVerified = verified,
+            RecoveryKey = recovery_key.map(hex::encode),
+            BackupRule = result.journal().is_required,
+            LostNodes = strings(lost_nodes)
         ];
-        [summary, self.key_fields(), self.access_fields(), self.loss_fields()].concat()
+        summary.and(self.key_fields()).and(self.access_fields()).and(self.loss_fields())
     }
 
     fn store_check(&self) -> String {
@@ -165,18 +163,18 @@ impl Report<'_> {
         let without_material: BTreeSet<&KeyId> = without_material.map(|(key, _)| key).collect();
         let resurrected = self.args.resurrect.iter().filter(|key| result.key(key).is_some());
         let aliases = merged.changed_aliases.iter().map(|(account, it)| format!("{account} {it}"));
-        vec![
-            ("KeysMerged", strings(&merged.keys)),
-            ("KeyMaterialsMerged", strings(materials.map(|(key, it)| format!("{key} {it}")))),
-            ("DeletedLater", strings(changes.deleted.iter().map(|tombstone| tombstone.key))),
-            ("MaterialDeletedLater", strings(without_material)),
-            ("Resurrected", strings(resurrected)),
-            ("DeletionScheduledLater", strings(&merged.scheduled_keys)),
-            ("KeyDeletionsCancelled", strings(&ended.spared_keys)),
-            ("KeysChangedLater", strings(&ended.changed_keys)),
-            ("KeysKeptDisabled", strings(&merged.closed_keys)),
-            ("AliasesChangedLater", strings(aliases)),
-            ("KeyStoresDisconnected", strings(&ended.key_stores)),
+        fields![
+            KeysMerged = strings(&merged.keys),
+            KeyMaterialsMerged = strings(materials.map(|(key, it)| format!("{key} {it}"))),
+            DeletedLater = strings(changes.deleted.iter().map(|tombstone| tombstone.key)),
+            MaterialDeletedLater = strings(without_material),
+            Resurrected = strings(resurrected),
+            DeletionScheduledLater = strings(&merged.scheduled_keys),
+            KeyDeletionsCancelled = strings(&ended.spared_keys),
+            KeysChangedLater = strings(&ended.changed_keys),
+            KeysKeptDisabled = strings(&merged.closed_keys),
+            AliasesChangedLater = strings(aliases),
+            KeyStoresDisconnected = strings(&ended.key_stores)
         ]
     }
 
@@ -184,18 +182,18 @@ impl Report<'_> {
         let ended = &self.plan.ended;
         let certificates =
             ended.certificates.iter().map(|(arn, serial)| format!("{arn} {}", hex::encode(serial)));
-        vec![
-            ("SessionsEnded", json!(ended.sessions)),
-            ("ApprovalsEnded", json!(ended.approvals)),
-            ("BreakGlassSealsEnded", strings(&ended.seals)),
-            ("OperatorsDisabled", strings(&ended.operators)),
-            ("PrincipalsDisabledLater", strings(&ended.principals)),
-            ("CertificatesRevokedLater", strings(certificates)),
-            ("AccessKeysRevokedLater", strings(&ended.access_keys)),
-            ("GrantsRevokedLater", grants(&ended.grants)),
-            ("AuthoritiesRemovedLater", strings(ended.authorities.iter().map(hex::encode))),
-            ("OidcProvidersDeletedLater", strings(&ended.providers)),
-            ("EntitiesChangedLater", strings(&ended.changed_entities)),
+        fields![
+            SessionsEnded = ended.sessions,
+            ApprovalsEnded = ended.approvals,
+            BreakGlassSealsEnded = strings(&ended.seals),
+            OperatorsDisabled = strings(&ended.operators),
+            PrincipalsDisabledLater = strings(&ended.principals),
+            CertificatesRevokedLater = strings(certificates),
+            AccessKeysRevokedLater = strings(&ended.access_keys),
+            GrantsRevokedLater = grants(&ended.grants),
+            AuthoritiesRemovedLater = strings(ended.authorities.iter().map(hex::encode)),
+            OidcProvidersDeletedLater = strings(&ended.providers),
+            EntitiesChangedLater = strings(&ended.changed_entities)
         ]
     }
 
@@ -210,13 +208,13 @@ impl Report<'_> {
         undone.sort_by_key(|(_, at)| **at);
         let undone = undone.into_iter();
         let undone = undone.map(|((name, it), at)| format!("{} {name} {it}", format_time(*at)));
-        vec![
-            ("PrincipalsLost", strings(&ended.lost_principals)),
-            ("AccessKeysLost", strings(&ended.lost_access_keys)),
-            ("GrantsLost", grants(&(&merged.omitted_grants - &audit.revoked_grants))),
-            ("RevocationsLost", strings(undone)),
-            ("KeyMaterialsLost", strings(known.chain(recorded))),
-            ("KeysLost", strings(keys)),
+        fields![
+            PrincipalsLost = strings(&ended.lost_principals),
+            AccessKeysLost = strings(&ended.lost_access_keys),
+            GrantsLost = grants(&(&merged.omitted_grants - &audit.revoked_grants)),
+            RevocationsLost = strings(undone),
+            KeyMaterialsLost = strings(known.chain(recorded)),
+            KeysLost = strings(keys)
         ]
     }
 
