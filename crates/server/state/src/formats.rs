@@ -52,11 +52,12 @@ fn rows_and_commands_keep_their_bytes_and_each_row_loads() {
     let rows = samples.iter().filter(|sample| !sample.root.ends_with("/key"));
     let (mut counted, mut sent) = (Vec::new(), Vec::new());
     for (table, row) in rows.filter_map(|row| Some((table(&row.root)?, row))) {
-        // The key of a row of recent usage is decoded too.
+        // The keys of these rows are decoded too.
         let key = match table {
             Table::RecentUsage => {
                 &samples.iter().find(|key| key.root == "recent_usage/key").unwrap().bytes
             }
+            Table::Outcomes => &vec![0; size_of::<CommandId>()],
             _ => &row.key,
         };
         let (store, mut batch) = (MemStore::default(), Batch::default());

@@ -167,7 +167,7 @@ fn a_pending_domain_key_that_no_root_opens_does_not_stop_a_restore() {
 
 #[test]
 fn a_recovery_key_is_not_set_for_an_authority_that_was_replaced_meanwhile() {
-    let (mut state, store) = region();
+    let (mut state, store) = region_of(keyward_state::RegionVersion::RECOVERY_KEYS);
     let set = |authority| Command::SetRecoveryKey { public_key: vec![4], authority };
     let (former, certificate) = (vec![1], vec![2]);
     run(
