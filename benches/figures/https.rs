@@ -1,6 +1,7 @@
 //! A load over HTTP/1.1 with TLS. It sends a prepared request, so it leaves most of the machine to the
 //! server.
 
+use keyward_load::CallFailure;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -43,13 +44,15 @@ impl Workload for EncryptWorkload {
         Job { operation: Operation::Encrypt, connection, key: 0, size: 0 }
     }
 
-    async fn call(&self, job: Job) -> Result<(), CallError> {
-        let failed = |code: Option<String>, message: String| CallError {
-            code,
-            message,
-            retryable: true,
-            outcome_unknown: false,
-            throttle: None,
+    async fn call(&self, job: Job) -> Result<(), CallFailure> {
+        let failed = |code: Option<String>, message: String| {
+            CallFailure::from(CallError {
+                code,
+                message,
+                retryable: true,
+                outcome_unknown: false,
+                throttle: None,
+            })
         };
         let call = async {
             let idle = self.idle[job.connection].lock().pop();

@@ -1,6 +1,7 @@
 //! The plugin for Kubernetes: Decrypt through its socket, compared with a direct call, and its
 //! memory.
 
+use keyward_load::CallFailure;
 use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
@@ -54,8 +55,8 @@ impl Workload for Decrypts {
         Job { operation: Operation::Decrypt, connection: 0, key: 0, size: 0 }
     }
 
-    async fn call(&self, _: Job) -> Result<(), CallError> {
-        self.once().await
+    async fn call(&self, _: Job) -> Result<(), CallFailure> {
+        Ok(self.once().await?)
     }
 }
 

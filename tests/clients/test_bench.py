@@ -116,6 +116,19 @@ def test_a_report_without_quotas_says_why(keyward, dev_env):
     assert bool(report["Quotas"]) != ("raise --duration" in str(report["Warnings"]))
 
 
+@pytest.mark.parametrize("protocol", ["grpc", "aws"])
+def test_calls_whose_connection_is_reset_are_counted_as_lost(keyward, dev_env, boto_kms, protocol):
+    key = boto_kms.create_key()["KeyMetadata"]["Arn"]
+    keyward(f"fault add --reset --operation Encrypt --key-id {key} --share 30% --seed 1", dev_env)
+    try:
+        options = f"--protocol {protocol} --key-id {key} --rate 40 --duration 1s --warm-up 0s --timeout 60"
+        report = json.loads(keyward(f"bench {options} --output json", dev_env))
+    finally:
+        keyward("fault clear", dev_env)
+    reasons = {one["Reason"] for one in report["Errors"] if one["Outcome"] == "Failed"}
+    assert reasons - {"no connection"} == {"the connection was lost"}
+
+
 def test_sigterm_leaves_no_access_key_and_no_enabled_key(binary, keyward, dev_env, boto_kms):
     def keys():
         return {key["KeyId"] for key in boto_kms.list_keys(Limit=1000)["Keys"]}

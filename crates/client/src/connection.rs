@@ -223,10 +223,18 @@ impl Client {
         Fut: Future<Output = Result<Response<Out>, Status>> + Send,
         Out: Send,
     {
+        Ok(self.once(message, |channel, r| call(KeyServiceClient::new(channel), r)).await?)
+    }
+
+    async fn once<In, Out, F, Fut>(&self, message: In, call: F) -> Result<Out, DetailedError>
+    where
+        F: Fn(Channel, Request<In>) -> Fut,
+        Fut: Future<Output = Result<Response<Out>, Status>> + Send,
+        Out: Send,
+    {
         self.renew_session().await?;
         let node = self.preferred();
-        let call = |channel, r| call(KeyServiceClient::new(channel), r);
-        let result = self.call_node(node, message, &call).await.map_err(CallError::from);
+        let result = self.call_node(node, message, &call).await;
         self.update_preferred(node, &result);
         result
     }
@@ -243,8 +251,8 @@ impl Client {
 
     /// Prefers the next node if `node` does not serve. Throttling is no reason: a quota applies to
     /// the whole Region.
-    pub(crate) fn update_preferred<Out>(&self, node: usize, result: &Result<Out, CallError>) {
-        let is_unavailable = |error: &CallError| {
+    pub(crate) fn update_preferred<Out>(&self, node: usize, result: &Result<Out, DetailedError>) {
+        let is_unavailable = |error: &DetailedError| {
             (error.retryable || error.code.is_none()) && error.throttle.is_none()
         };
         if result.as_ref().is_err_and(is_unavailable) {

@@ -1,5 +1,6 @@
 //! Many calls on one stream, for programs that make thousands of calls a second.
 
+use crate::error::stream_end;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -68,13 +69,11 @@ impl CallStream {
                         drop(caller.send(outcome));
                     }
                 }
-                Ok(None) => break Status::unavailable("the node closed the stream"),
-                // `unavailable` lets the client open another stream, whatever the error was.
+                Ok(None) => break stream_end("the node closed the stream", true),
+                // This status lets the client open another stream, whatever the error was.
                 Err(status) => {
-                    break Status::unavailable(format!(
-                        "the stream broke: {}",
-                        crate::error::transport::explain(&status).0
-                    ));
+                    let (why, _) = crate::error::transport::explain(&status);
+                    break stream_end(format!("the stream broke: {why}"), false);
                 }
             }
         };
@@ -84,7 +83,7 @@ impl CallStream {
 
     fn end_status(&self) -> Status {
         let end = self.end.lock().clone();
-        end.unwrap_or_else(|| Status::unavailable("the stream to the node has ended"))
+        end.unwrap_or_else(|| stream_end("the stream to the node has ended", false))
     }
 
     async fn call(&self, call: Call, timeout: Duration) -> Result<Outcome, Status> {
@@ -164,8 +163,16 @@ impl DataPlane {
     /// # Errors
     /// Fails if the server returns an error or does not respond.
     pub async fn once(&self, call: Call) -> Result<Outcome, CallError> {
+        Ok(self.call_once(call).await?)
+    }
+
+    /// Like [`Self::once`], with the details of an error.
+    ///
+    /// # Errors
+    /// Fails if the server returns an error or does not respond.
+    pub async fn call_once(&self, call: Call) -> Result<Outcome, DetailedError> {
         let node = self.client.preferred();
-        let result = self.call_node(node, call).await.map_err(CallError::from);
+        let result = self.call_node(node, call).await;
         self.client.update_preferred(node, &result);
         result
     }

@@ -17,6 +17,33 @@ use crate::Retry;
 /// Marks a session's failure to connect, whose types do not pass its channel.
 const NOT_CONNECTED: &str = "keyward-not-connected";
 const UNTRUSTED: &str = "untrusted";
+/// Marks the end of a stream of calls.
+const STREAM_END: &str = "keyward-stream-end";
+const CLOSED: &str = "closed";
+
+/// Why a call got no answer from a node.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum NoAnswer {
+    /// Its time was over.
+    Timeout,
+    /// No connection was made.
+    NotConnected,
+    /// The connection was lost.
+    ConnectionLost,
+    /// The node closed the stream of a [`crate::DataPlane`].
+    StreamClosed,
+    /// That stream ended otherwise.
+    StreamBroke,
+}
+
+/// Returns the status of the calls on a stream that has ended.
+pub(crate) fn stream_end(message: impl Into<String>, is_closed: bool) -> Status {
+    let (mut status, how) =
+        (Status::unavailable(message), if is_closed { CLOSED } else { "broke" });
+    status.metadata_mut().insert(STREAM_END, tonic::metadata::AsciiMetadataValue::from_static(how));
+    status
+}
 
 /// The error of a call: the server's typed error, or a failure to reach a server.
 #[derive(Debug, Clone)]
@@ -68,6 +95,7 @@ pub(crate) struct Details {
     subject: Option<String>,
     progress: Progress,
     pub cause: Break,
+    no_answer: Option<NoAnswer>,
     pub is_of_aws_port: bool,
     pub lacks_session: bool,
     pub lacks_access_key: bool,
@@ -101,6 +129,7 @@ impl DetailedError {
             subject,
             progress,
             cause,
+            no_answer: None,
             is_of_aws_port: false,
             lacks_session: false,
             lacks_access_key: false,
@@ -146,6 +175,12 @@ impl DetailedError {
     #[must_use]
     pub fn is_unreadable(&self) -> bool {
         self.0.cause == Break::Unreadable
+    }
+
+    /// Returns why no node has answered, if that is known.
+    #[must_use]
+    pub fn no_answer(&self) -> Option<NoAnswer> {
+        self.0.no_answer
     }
 
     /// Returns whether it is the error of a request without a certificate.
@@ -234,6 +269,20 @@ impl From<Status> for DetailedError {
             outcome_unknown: status.code() == Code::DeadlineExceeded,
             throttle: None,
         });
+        let is_lost = cause == Break::Closed
+            || progress == Progress::NotTaken
+            || (cause == Break::Other
+                && causes().any(|it| it.is::<h2::Error>() || it.is::<std::io::Error>()));
+        error.0.no_answer = match (status.metadata().get(STREAM_END), status.code()) {
+            (Some(how), _) if how == CLOSED => Some(NoAnswer::StreamClosed),
+            (Some(_), _) => Some(NoAnswer::StreamBroke),
+            (_, Code::DeadlineExceeded) => Some(NoAnswer::Timeout),
+            _ if progress == Progress::NotConnected => Some(NoAnswer::NotConnected),
+            _ if is_lost => Some(NoAnswer::ConnectionLost),
+            // tonic cancels a call whose `grpc-timeout` is over.
+            (_, Code::Cancelled) => Some(NoAnswer::Timeout),
+            _ => None,
+        };
         (error.0.progress, error.0.cause) =
             (progress, if is_untrusted { Break::Certificate } else { cause });
         error

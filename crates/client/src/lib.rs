@@ -35,7 +35,7 @@ mod user_agent;
 pub use connection::{Client, ClientConfig, ConfigError, Retry, host_and_port};
 pub use data_keys::{CacheLimits, Context, DataKey, DataKeyCache};
 pub use data_plane::DataPlane;
-pub use error::{CallError, DetailedError};
+pub use error::{CallError, DetailedError, NoAnswer};
 pub use failover::{FailoverConfig, RegionalClient, region_independent_key_id};
 #[doc(hidden)]
 pub use old_names::{Repeat, in_any_region};

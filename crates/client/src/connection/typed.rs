@@ -7,11 +7,11 @@ use keyward_api::Rpc;
 use keyward_api::actions::{self, Action, Call};
 use keyward_env::BoxFuture;
 use keyward_proto::{Unary, v1};
-use tonic::Status;
 use tonic::client::Grpc;
+use tonic::{Request, Response, Status};
 use zeroize::Zeroizing;
 
-use super::{Break, Client, DetailedError, Retry};
+use super::{Break, Channel, Client, DetailedError, Retry};
 
 /// The lists of quotas have no pages. This holds the most quotas with the longest names.
 const QUOTA_LIST_BYTES_MAX: usize = keyward_model::limits::QUOTAS_MAX * 1024;
@@ -20,6 +20,19 @@ const WITH_RECEIPTS: [&str; 2] = ["/keyward.v1.KeyService/", "/keyward.v1.Access
 
 const fn retry_of(changes: bool) -> Retry {
     if changes { Retry::IfUnsent } else { Retry::Safe }
+}
+
+async fn send<R: Unary>(
+    channel: Channel,
+    request: Request<R>,
+) -> Result<Response<R::Response>, Status> {
+    let mut grpc = Grpc::new(channel);
+    if R::PATH.starts_with("/keyward.v1.QuotaService/") {
+        grpc = grpc.max_decoding_message_size(QUOTA_LIST_BYTES_MAX);
+    }
+    grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
+    grpc.unary(request, PathAndQuery::from_static(R::PATH), tonic_prost::ProstCodec::default())
+        .await
 }
 
 impl Client {
@@ -34,23 +47,15 @@ impl Client {
         retry: Retry,
         request: R,
     ) -> BoxFuture<'_, Result<R::Response, DetailedError>> {
-        let send = |channel, request| async move {
-            let mut grpc = Grpc::new(channel);
-            if R::PATH.starts_with("/keyward.v1.QuotaService/") {
-                grpc = grpc.max_decoding_message_size(QUOTA_LIST_BYTES_MAX);
-            }
-            grpc.ready().await.map_err(|error| Status::from_error(Box::new(error)))?;
-            grpc.unary(
-                request,
-                PathAndQuery::from_static(R::PATH),
-                tonic_prost::ProstCodec::default(),
-            )
-            .await
-        };
         match WITH_RECEIPTS.iter().any(|service| R::PATH.starts_with(service)) {
-            true => Box::pin(self.invoke(retry, request, send)),
-            false => Box::pin(self.run(retry, request, send)),
+            true => Box::pin(self.invoke(retry, request, send::<R>)),
+            false => Box::pin(self.run(retry, request, send::<R>)),
         }
+    }
+
+    /// Like [`Self::call`], without retries. If the preferred node does not serve, the next call goes to the next node.
+    pub async fn call_once<R: Unary>(&self, request: R) -> Result<R::Response, DetailedError> {
+        self.once(request, send::<R>).await
     }
 
     /// Like [`Self::call_action`], with the types of the action.

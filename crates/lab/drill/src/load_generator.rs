@@ -78,7 +78,7 @@ pub async fn decrypt(
 ) -> CallResult {
     match client.call(Call::Decrypt { ciphertext: &ciphertext.blob }, attempts).await {
         Ok(response) => CallResult::succeeded(ciphertext.hash, short_hash(&response.plaintext)),
-        Err(error) => CallResult::failed(error, ciphertext.hash),
+        Err(error) => CallResult::failed(error.into(), ciphertext.hash),
     }
 }
 

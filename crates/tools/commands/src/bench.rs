@@ -7,10 +7,11 @@
 //! * `replay.rs` and `workload.rs` outline several loads, which `script.rs` prepares.
 //! * `progress.rs` and `render.rs` write the output. `compare.rs` compares two reports.
 
+use keyward_load::OfferedRate;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_client::{CallError, Client};
+use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_load::aws::HttpVersion;
 use keyward_load::{
@@ -181,6 +182,19 @@ async fn measure(
         version: env!("CARGO_PKG_VERSION").to_owned(),
         command: render::command_line(),
         protocol: command.protocol(),
+        offered_rate: match (&outlined, &plan.pace) {
+            (None, Pace::Open { .. })
+                if command.search.is_none()
+                    && command
+                        .rate
+                        .as_ref()
+                        .is_some_and(|it| it.contains("..") || it.contains(',')) =>
+            {
+                OfferedRate::Changing
+            }
+            (None, Pace::Open { .. }) => OfferedRate::Steady,
+            _ => OfferedRate::Unset,
+        },
         parameters: [
             outlined.unwrap_or_else(|| render::describe_load(command, &plan)),
             render::describe_settings(command, &plan, caller),
@@ -268,13 +282,13 @@ async fn try_each_operation(
     mix: &Mix,
 ) -> Result<(), Failure> {
     for operation in mix.operations().filter(|operation| *operation != Operation::CreateKey) {
-        let error = match target.try_once(operation).await {
+        let mut error = match target.try_once(operation).await {
             Err(error) if error.throttle.is_none() => error,
             _ => continue,
         };
         let outcome = if error.code.is_some() { "is rejected" } else { "fails" };
-        let message = format!("{} {outcome}: {}", operation.aws_name(), error.message);
-        return Err(caller.failure(CallError { message, ..error }));
+        error.error.message = format!("{} {outcome}: {}", operation.aws_name(), error.message);
+        return Err(caller.failure(error));
     }
     Ok(())
 }

@@ -1,5 +1,6 @@
 //! The calls of a load and their replies, in any protocol.
 
+use crate::{CallFailure, Cause};
 use keyward_client::CallError;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{KeySpec, KeyUsage};
@@ -80,7 +81,7 @@ impl Reply {
     ///
     /// # Errors
     /// Fails if the response names no key.
-    pub fn into_key(self) -> Result<KeyInfo, CallError> {
+    pub fn into_key(self) -> Result<KeyInfo, CallFailure> {
         let key = self.key.filter(|key| !key.id.is_empty());
         key.map(|key| *key).ok_or_else(|| wrong_response("the response has no KeyMetadata"))
     }
@@ -100,12 +101,13 @@ pub struct KeyInfo {
 }
 
 /// Returns the error for a response that reports success, but cannot be right.
-pub(crate) fn wrong_response(why: &str) -> CallError {
-    CallError {
+pub(crate) fn wrong_response(why: &str) -> CallFailure {
+    let error = CallError {
         code: None,
         message: format!("wrong response: {why}"),
         retryable: false,
         outcome_unknown: false,
         throttle: None,
-    }
+    };
+    CallFailure { error, cause: Some(Cause::WrongResponse) }
 }

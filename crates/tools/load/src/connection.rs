@@ -1,9 +1,10 @@
 //! The connection of a principal, in either protocol.
 
+use crate::CallFailure;
 use std::sync::Arc;
 
 use futures_util::future::BoxFuture;
-use keyward_client::{CallError, Client, DataPlane};
+use keyward_client::{Client, DataPlane};
 
 use crate::aws::{AwsClient, HttpVersion};
 use crate::call::{Attempts, Call, Context, Reply};
@@ -75,7 +76,7 @@ impl ClientConnection {
         &'a self,
         call: Call<'a>,
         attempts: Attempts,
-    ) -> BoxFuture<'a, Result<Reply, CallError>> {
+    ) -> BoxFuture<'a, Result<Reply, CallFailure>> {
         match &self.0 {
             Transport::Grpc(client) => Box::pin(client.call(call, &self.1, attempts)),
             Transport::Aws(client) => Box::pin(client.call(call, &self.1, attempts)),

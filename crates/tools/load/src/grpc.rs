@@ -1,8 +1,9 @@
 //! The calls of a load in gRPC.
 
+use crate::CallFailure;
 use std::sync::Arc;
 
-use keyward_client::{CallError, Client, DataPlane, Retry};
+use keyward_client::{Client, DataPlane, Retry};
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
 use keyward_proto::v1::stream_request::Call as StreamCall;
@@ -25,32 +26,24 @@ impl GrpcClient {
         call: Call<'_>,
         context: &Context,
         attempts: Attempts,
-    ) -> Result<Reply, CallError> {
+    ) -> Result<Reply, CallFailure> {
         let retry = if call.changes() { Retry::IfUnsent } else { Retry::Safe };
         // Makes a unary call. With the name of its operation, it prefers the stream.
         macro_rules! send {
-            ($method:ident, $request:expr) => {
+            ($request:expr) => {
                 match attempts {
-                    Attempts::One => {
-                        self.client
-                            .key_once($request, |mut c, r| async move { c.$method(r).await })
-                            .await?
-                    }
-                    Attempts::UntilTimeout => {
-                        let call = self
-                            .client
-                            .key(retry, $request, |mut c, r| async move { c.$method(r).await });
-                        Box::pin(call).await?
-                    }
+                    Attempts::One => self.client.call_once($request).await?,
+                    Attempts::UntilTimeout => self.client.call_with(retry, $request).await?,
                 }
             };
-            ($operation:ident, $method:ident, $request:expr) => {
+            ($operation:ident, $request:expr) => {
                 match self.stream.as_ref().filter(|_| attempts == Attempts::One) {
-                    Some(stream) => match stream.once(StreamCall::$operation($request)).await? {
+                    Some(stream) => match stream.call_once(StreamCall::$operation($request)).await?
+                    {
                         Outcome::$operation(response) => response,
                         _ => return Err(wrong_response("its type does not match the operation")),
                     },
-                    None => send!($method, $request),
+                    None => send!($request),
                 }
             };
         }
@@ -63,7 +56,7 @@ impl GrpcClient {
                     plaintext: plaintext.into(),
                     ..Default::default()
                 };
-                reply.blob = send!(Encrypt, encrypt, request).ciphertext_blob;
+                reply.blob = send!(Encrypt, request).ciphertext_blob;
             }
             Call::Decrypt { ciphertext } => {
                 let request = v1::DecryptRequest {
@@ -71,7 +64,7 @@ impl GrpcClient {
                     ciphertext_blob: ciphertext.into(),
                     ..Default::default()
                 };
-                reply.plaintext = send!(Decrypt, decrypt, request).plaintext;
+                reply.plaintext = send!(Decrypt, request).plaintext;
             }
             Call::ReEncrypt { ciphertext, destination } => {
                 let request = v1::ReEncryptRequest {
@@ -81,7 +74,7 @@ impl GrpcClient {
                     destination_key_id: destination.into(),
                     ..Default::default()
                 };
-                reply.blob = send!(ReEncrypt, re_encrypt, request).ciphertext_blob;
+                reply.blob = send!(ReEncrypt, request).ciphertext_blob;
             }
             Call::GenerateDataKey { key } => {
                 let request = v1::GenerateDataKeyRequest {
@@ -90,7 +83,7 @@ impl GrpcClient {
                     key_spec: Some(DATA_KEY_SPEC.into()),
                     ..Default::default()
                 };
-                let response = send!(GenerateDataKey, generate_data_key, request);
+                let response = send!(GenerateDataKey, request);
                 (reply.blob, reply.plaintext) = (response.ciphertext_blob, response.plaintext);
             }
             Call::GenerateDataKeyWithoutPlaintext { key } => {
@@ -100,11 +93,7 @@ impl GrpcClient {
                     key_spec: Some(DATA_KEY_SPEC.into()),
                     ..Default::default()
                 };
-                let response = send!(
-                    GenerateDataKeyWithoutPlaintext,
-                    generate_data_key_without_plaintext,
-                    request
-                );
+                let response = send!(GenerateDataKeyWithoutPlaintext, request);
                 reply.blob = response.ciphertext_blob;
             }
             Call::GenerateRandom => {
@@ -112,7 +101,7 @@ impl GrpcClient {
                     number_of_bytes: Some(RANDOM_BYTES.into()),
                     custom_key_store_id: None,
                 };
-                reply.plaintext = send!(GenerateRandom, generate_random, request).plaintext;
+                reply.plaintext = send!(GenerateRandom, request).plaintext;
             }
             Call::Sign { key, algorithm, message } => {
                 let request = v1::SignRequest {
@@ -121,7 +110,7 @@ impl GrpcClient {
                     message: message.into(),
                     ..Default::default()
                 };
-                reply.blob = send!(sign, request).signature;
+                reply.blob = send!(request).signature;
             }
             Call::Verify { key, algorithm, message, signature } => {
                 let request = v1::VerifyRequest {
@@ -131,7 +120,7 @@ impl GrpcClient {
                     signature: signature.into(),
                     ..Default::default()
                 };
-                reply.valid = send!(verify, request).signature_valid;
+                reply.valid = send!(request).signature_valid;
             }
             Call::GenerateMac { key, algorithm, message } => {
                 let request = v1::GenerateMacRequest {
@@ -140,7 +129,7 @@ impl GrpcClient {
                     message: message.into(),
                     ..Default::default()
                 };
-                reply.blob = send!(generate_mac, request).mac;
+                reply.blob = send!(request).mac;
             }
             Call::VerifyMac { key, algorithm, message, mac } => {
                 let request = v1::VerifyMacRequest {
@@ -150,22 +139,22 @@ impl GrpcClient {
                     mac: mac.into(),
                     ..Default::default()
                 };
-                reply.valid = send!(verify_mac, request).mac_valid;
+                reply.valid = send!(request).mac_valid;
             }
             Call::DescribeKey { key } => {
                 let request = v1::DescribeKeyRequest { key_id: key.into(), ..Default::default() };
-                reply.key = send!(describe_key, request).key_metadata.map(key_info).map(Box::new);
+                reply.key = send!(request).key_metadata.map(key_info).map(Box::new);
             }
             Call::ListKeys => {
                 let request = v1::ListKeysRequest { limit: Some(1), ..Default::default() };
-                send!(list_keys, request);
+                send!(request);
             }
             Call::UpdateKeyDescription { key } => {
                 let request = v1::UpdateKeyDescriptionRequest {
                     key_id: key.into(),
                     description: new_description(),
                 };
-                send!(update_key_description, request);
+                send!(request);
             }
             Call::CreateKey { spec, usage } => {
                 let request = v1::CreateKeyRequest {
@@ -174,14 +163,14 @@ impl GrpcClient {
                     key_usage: Some(usage.name().into()),
                     ..Default::default()
                 };
-                reply.key = send!(create_key, request).key_metadata.map(key_info).map(Box::new);
+                reply.key = send!(request).key_metadata.map(key_info).map(Box::new);
             }
             Call::ScheduleKeyDeletion { key } => {
                 let request = v1::ScheduleKeyDeletionRequest {
                     key_id: key.into(),
                     pending_window_in_days: Some(DELETION_DAYS),
                 };
-                send!(schedule_key_deletion, request);
+                send!(request);
             }
         }
         Ok(reply)

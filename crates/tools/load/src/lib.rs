@@ -23,6 +23,7 @@ pub mod aws;
 mod call;
 pub mod compare;
 mod connection;
+mod failure;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
@@ -46,13 +47,14 @@ pub use arrivals::{
 };
 pub use call::{Attempts, Call, Context, DESCRIPTION, KeyInfo, Reply};
 pub use connection::{ClientConnection, Protocol};
+pub use failure::{CallFailure, Cause};
 pub use keys::{Key, Keys};
 pub use mix::{Mix, Operation, Sizes};
 
 pub use quota_check::{QuotaCheck, QuotaVerdict, check_quotas};
 pub use report::{
-    ClientUsage, ErrorCount, Heading, IntervalReport, Latency, NodeUsage, OperationReport, Report,
-    ServerUsage, percentile,
+    ClientUsage, ErrorCount, Heading, IntervalReport, Latency, NodeUsage, OfferedRate,
+    OperationReport, Report, ServerUsage, percentile,
 };
 pub use run::{IN_FLIGHT_MAX, Measurement, Pace, Plan, StopSignal, Workload, run};
 pub use script::Script;

@@ -171,6 +171,8 @@ pub struct Report {
     pub http_version: &'static str,
     /// The command that repeats the load.
     pub command: String,
+    /// Whether `--rate` has set the pace, and how.
+    pub offered_rate: OfferedRate,
     /// The parameters of the load: name and value.
     pub parameters: Vec<(String, String)>,
     /// The duration of the load without the warm-up.
@@ -211,6 +213,18 @@ pub struct Report {
     pub intervals: Vec<IntervalReport>,
 }
 
+/// The rate at which an open loop starts its calls.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, serde::Deserialize)]
+pub enum OfferedRate {
+    /// The loop is closed, or a workload or a replay sets the pace.
+    #[default]
+    Unset,
+    /// One rate.
+    Steady,
+    /// Ramps or stages.
+    Changing,
+}
+
 /// The part of a report that was not measured.
 #[derive(Clone, Debug, Default)]
 pub struct Heading {
@@ -224,6 +238,8 @@ pub struct Heading {
     pub protocol: Protocol,
     /// The command that repeats the load.
     pub command: String,
+    /// Whether `--rate` has set the pace, and how.
+    pub offered_rate: OfferedRate,
     /// The parameters of the load: name and value.
     pub parameters: Vec<(String, String)>,
     /// Warnings from before the load.
@@ -273,6 +289,7 @@ impl Report {
             protocol: heading.protocol.name(),
             http_version: heading.protocol.http().name(),
             command: heading.command,
+            offered_rate: heading.offered_rate,
             parameters: heading.parameters,
             seconds,
             scheduled: measured.scheduled,

@@ -1,11 +1,12 @@
 //! Makes the calls of a load, in an open loop or in a closed one. In an open loop, calls start as
 //! scheduled. In a closed loop, each caller waits for a response before its next call.
 
+use crate::CallFailure;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyward_client::{CallError, Client};
+use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use rand::SeedableRng;
 use rand_chacha::ChaCha8Rng;
@@ -44,7 +45,7 @@ pub trait Workload: Send + Sync + 'static {
     fn draw(&self, number: u64, rng: &mut ChaCha8Rng) -> Job;
 
     /// Makes a call.
-    fn call(&self, job: Job) -> impl Future<Output = Result<(), CallError>> + Send;
+    fn call(&self, job: Job) -> impl Future<Output = Result<(), CallFailure>> + Send;
 }
 
 /// The pace of the calls.
@@ -459,7 +460,7 @@ mod tests {
             Job { operation: Operation::Encrypt, connection: 0, key: 0, size: 0 }
         }
 
-        async fn call(&self, _: Job) -> Result<(), CallError> {
+        async fn call(&self, _: Job) -> Result<(), CallFailure> {
             self.began.lock().push(RealEnv.boot_now());
             RealEnv.sleep(self.call_time).await;
             Ok(())

@@ -1,9 +1,9 @@
 //! Several loads at once, with a fixed time for each call.
 
+use crate::CallFailure;
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_client::CallError;
 use rand::RngExt;
 use rand_chacha::ChaCha8Rng;
 
@@ -43,7 +43,7 @@ impl Workload for Script {
         Job { connection: job.connection * self.targets.len() + target, ..job }
     }
 
-    async fn call(&self, job: Job) -> Result<(), CallError> {
+    async fn call(&self, job: Job) -> Result<(), CallFailure> {
         let (connection, target) =
             (job.connection / self.targets.len(), job.connection % self.targets.len());
         self.targets[target].call(Job { connection, ..job }).await

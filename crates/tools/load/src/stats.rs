@@ -1,11 +1,10 @@
 //! Counters and latency histograms of calls, for each interval and in total.
 
+use crate::CallFailure;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
 use hdrhistogram::Histogram;
-use keyward_client::CallError;
-use keyward_model::stored_texts::failure_reason;
 use parking_lot::Mutex;
 
 use crate::mix::Operation;
@@ -80,7 +79,7 @@ impl Counts {
         }
     }
 
-    fn record(&mut self, result: &Result<(), CallError>) {
+    fn record(&mut self, result: &Result<(), CallFailure>) {
         let error = match result {
             Ok(()) => {
                 self.succeeded += 1;
@@ -93,7 +92,7 @@ impl Counts {
                 increment(&mut self.throttled, (throttle.quota.clone(), throttle.scope.clone()));
             }
             (None, Some(code)) => increment(&mut self.rejected, code.clone()),
-            (None, None) => increment(&mut self.failed, failure_reason(&error.message)),
+            (None, None) => increment(&mut self.failed, error.label()),
         }
     }
 }
@@ -126,7 +125,7 @@ impl Default for OperationStats {
 }
 
 impl OperationStats {
-    fn record(&mut self, latency: Duration, result: &Result<(), CallError>) {
+    fn record(&mut self, latency: Duration, result: &Result<(), CallFailure>) {
         self.counts.record(result);
         match result {
             Ok(()) => record(&mut self.succeeded, latency),
@@ -178,7 +177,7 @@ impl Shards {
         operation: Operation,
         start_delay: Duration,
         latency: Duration,
-        result: &Result<(), CallError>,
+        result: &Result<(), CallFailure>,
     ) {
         let mut shard = self.shards[shard % self.shards.len()].lock();
         record(shard.start_delays.get_or_insert_with(new_histogram), start_delay);
@@ -256,12 +255,13 @@ impl IntervalStats {
 
 #[cfg(test)]
 mod tests {
+    use keyward_client::{CallError, NoAnswer};
     use keyward_proto::v1;
 
     use super::*;
 
-    fn error(code: Option<&str>, message: &str, quota: Option<&str>) -> CallError {
-        CallError {
+    fn error(code: Option<&str>, message: &str, quota: Option<&str>) -> CallFailure {
+        CallFailure::from(CallError {
             code: code.map(str::to_owned),
             message: message.to_owned(),
             retryable: false,
@@ -271,7 +271,7 @@ mod tests {
                 scope: "account 1".to_owned(),
                 ..v1::Throttle::default()
             }),
-        }
+        })
     }
 
     #[test]
@@ -283,7 +283,10 @@ mod tests {
             Ok(()),
             Err(error(Some("ThrottlingException"), "slow down", Some("q"))),
             Err(error(Some("DisabledException"), "", None)),
-            Err(error(None, "127.0.0.1:1: the call timed out", None)),
+            Err(CallFailure {
+                cause: Some(crate::Cause::NoAnswer(NoAnswer::Timeout)),
+                ..error(None, "any words", None)
+            }),
             Err(error(None, "127.0.0.1:1: something new", None)),
         ];
         for (number, result) in results.iter().enumerate() {

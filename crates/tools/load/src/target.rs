@@ -1,10 +1,10 @@
 //! The target of a load: connections, keys, and the inputs that are created before the load begins.
 
+use crate::CallFailure;
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use futures_util::{StreamExt, stream};
-use keyward_client::CallError;
 use keyward_model::{KeySpec, KeyUsage};
 use parking_lot::Mutex;
 use rand::{RngExt, SeedableRng};
@@ -76,7 +76,7 @@ pub async fn prepare(
     mix: Mix,
     sizes: Sizes,
     mut report: impl FnMut(PrepareProgress),
-) -> Result<Arc<Target>, CallError> {
+) -> Result<Arc<Target>, CallFailure> {
     let producers: BTreeSet<_> = mix.operations().filter_map(Operation::producer).collect();
     let mut target = Target::new(connections, keys.into(), mix, sizes);
     let total = producers.iter().map(|producer| target.jobs(*producer).len()).sum();
@@ -112,7 +112,7 @@ impl Workload for Target {
         Job { operation, connection, key, size }
     }
 
-    async fn call(&self, job: Job) -> Result<(), CallError> {
+    async fn call(&self, job: Job) -> Result<(), CallFailure> {
         let connection = &self.connections[job.connection];
         let encoded = self.encoded.get(&job.operation).and_then(|all| all.get(self.position(job)));
         let reply = match (&connection.0, encoded) {
@@ -189,7 +189,7 @@ impl Target {
     }
 
     /// Creates a ciphertext, a signature or a MAC.
-    async fn produce(&self, job: Job) -> Result<Vec<u8>, CallError> {
+    async fn produce(&self, job: Job) -> Result<Vec<u8>, CallFailure> {
         let connection = &self.connections[job.connection];
         let reply = connection.call(self.call_of(job), Attempts::UntilTimeout).await?;
         check(job.operation, &self.plaintexts[job.size], &reply)?;
@@ -231,7 +231,7 @@ impl Target {
     ///
     /// # Errors
     /// Fails with the error of the last try.
-    pub async fn try_once(&self, operation: Operation) -> Result<(), CallError> {
+    pub async fn try_once(&self, operation: Operation) -> Result<(), CallFailure> {
         let mut last = Ok(());
         for _ in 0..TRIES_MAX {
             last = self.call(Job { operation, connection: 0, key: 0, size: 0 }).await;
@@ -245,7 +245,7 @@ impl Target {
 }
 
 /// Checks a reply, as far as that is possible without cryptography.
-fn check(operation: Operation, plaintext: &[u8], reply: &Reply) -> Result<(), CallError> {
+fn check(operation: Operation, plaintext: &[u8], reply: &Reply) -> Result<(), CallFailure> {
     use Operation as O;
     let has_blob = !reply.blob.is_empty();
     let has_random = reply.plaintext.len() == usize::from(RANDOM_BYTES);

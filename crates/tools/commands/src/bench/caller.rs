@@ -1,12 +1,12 @@
 //! Who makes the calls of a bench, in either protocol.
 
+use keyward_load::{CallFailure, Cause};
 use std::num::NonZeroUsize;
 use std::sync::Arc;
 
-use keyward_client::{CallError, Client, ClientConfig};
+use keyward_client::{Client, ClientConfig};
 use keyward_load::aws::{AwsClient, AwsConfig, Endpoint};
 use keyward_load::{Attempts, Call, ClientConnection};
-use keyward_model::stored_texts;
 use keyward_terminal::Failure;
 
 /// A load keeps statistics for each of its connections. With fewer, its tasks wait for each other.
@@ -93,7 +93,7 @@ impl Caller {
     }
 
     /// Returns the failure of a call, with a hint that fits the bench and the protocol.
-    pub fn failure(&self, error: CallError) -> Failure {
+    pub fn failure(&self, CallFailure { error, cause }: CallFailure) -> Failure {
         let next = match (self, error.code.as_deref()) {
             (Self::Grpc(_), Some("AccessDeniedException")) => {
                 "administrators create and change keys, and users use them: pass the certificate \
@@ -108,11 +108,11 @@ impl Caller {
                 "check AWS_ACCESS_KEY_ID, AWS_SECRET_ACCESS_KEY, AWS_SESSION_TOKEN, --region, and \
                  this machine's clock"
             }
-            (Self::Aws(_), None) if stored_texts::concerns_certificate(&error.message) => {
+            (Self::Aws(_), None) if cause == Some(Cause::Untrusted) => {
                 "check that the CA file (--ca, KEYWARD_CA or AWS_CA_BUNDLE) has the authority of \
                  the server's certificate, and that the certificate names the URL's host"
             }
-            (_, None) if stored_texts::is_wrong_response(&error.message) => {
+            (_, None) if cause == Some(Cause::WrongResponse) => {
                 "the endpoint answers, but not as AWS KMS does: check which server it leads to"
             }
             (Self::Aws(_), None) if !error.outcome_unknown => {

@@ -4,7 +4,8 @@
 
 use futures_util::{StreamExt, stream};
 use keyward_api::actions::{Takes, calls, parameters as p};
-use keyward_client::{CallError, Client, ClientConfig};
+use keyward_client::{Client, ClientConfig};
+use keyward_load::CallFailure;
 use keyward_load::aws::{AwsConfig, Credentials};
 use keyward_load::{Attempts, Call, ClientConnection, DESCRIPTION, Key, Keys, Reply, StopSignal};
 use keyward_model::{KeySpec, KeyUsage};
@@ -39,8 +40,8 @@ async fn call_concurrently<'a>(
     connection: &'a ClientConnection,
     calls: impl Iterator<Item = Call<'a>>,
     concurrency: usize,
-    mut record: impl FnMut(Reply) -> Result<(), CallError>,
-) -> Result<(), CallError> {
+    mut record: impl FnMut(Reply) -> Result<(), CallFailure>,
+) -> Result<(), CallFailure> {
     let (failed, mut first) = (StopSignal::default(), Ok(()));
     let mut replies = stream::iter(calls.take_while(|_| !failed.is_stopped()))
         .map(|call| connection.call(call, Attempts::UntilTimeout))
@@ -270,7 +271,7 @@ async fn delete(connection: &ClientConnection, keys: &[String]) -> Result<(), Fa
     });
     deleted.await.map_err(|error| {
         let left = keys.len() - done;
-        Failure::from(error).about("ScheduleKeyDeletion").next(format!(
+        Failure::from(error.error).about("ScheduleKeyDeletion").next(format!(
             "{left} of the bench's keys may be left: schedule the deletion of the keys whose \
              description begins with \"{DESCRIPTION}\""
         ))

@@ -1,10 +1,10 @@
 //! The client: its choice of an endpoint, its timeout and its retries.
 
+use crate::CallFailure;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
-use keyward_client::CallError;
 use keyward_env::{Env, RealEnv};
 
 use super::config::{AwsConfig, AwsConfigError, HttpVersion};
@@ -60,7 +60,7 @@ impl AwsClient {
         call: Call<'_>,
         context: &Context,
         attempts: Attempts,
-    ) -> Result<Reply, CallError> {
+    ) -> Result<Reply, CallFailure> {
         let request = Request::new(call, context);
         match attempts {
             Attempts::One => self.once(&request).await,
@@ -68,12 +68,12 @@ impl AwsClient {
         }
     }
 
-    pub(crate) async fn once(&self, request: &Request) -> Result<Reply, CallError> {
+    pub(crate) async fn once(&self, request: &Request) -> Result<Reply, CallFailure> {
         self.attempt(request, self.next_invocation(), 1, self.config.timeout).await
     }
 
     /// Repeats a change only if it had no effect: not every server recognizes a retry.
-    async fn with_retries(&self, request: &Request) -> Result<Reply, CallError> {
+    async fn with_retries(&self, request: &Request) -> Result<Reply, CallFailure> {
         let (invocation, timeout) = (self.next_invocation(), self.config.timeout);
         let deadline = RealEnv.boot_now() + timeout;
         let left = || deadline.saturating_sub(RealEnv.boot_now());
@@ -101,7 +101,7 @@ impl AwsClient {
         invocation: u128,
         number: u32,
         timeout: Duration,
-    ) -> Result<Reply, CallError> {
+    ) -> Result<Reply, CallFailure> {
         let (config, at) = (&self.config, self.current.load(Ordering::Relaxed));
         let attempt =
             Attempt { config, endpoint: &config.endpoints[at], request, invocation, number };

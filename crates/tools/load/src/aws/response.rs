@@ -1,11 +1,12 @@
 //! The results of an attempt: replies and errors in AWS JSON 1.1, and failures without either.
 
+use crate::{CallFailure, Cause};
 use std::borrow::Cow;
 use std::io;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use keyward_client::CallError;
+use keyward_client::{CallError, NoAnswer};
 use keyward_model::{KeySpec, KeyUsage};
 use keyward_proto::v1;
 use serde::Deserialize;
@@ -42,20 +43,29 @@ pub(super) enum NoResponse {
 }
 
 impl NoResponse {
-    pub fn into_error(self, attempt: &Attempt<'_>) -> CallError {
+    pub fn into_error(self, attempt: &Attempt<'_>) -> CallFailure {
         let is_unsent = matches!(self, Self::Connect(_) | Self::Refused);
-        CallError {
+        let cause = match &self {
+            Self::Connect(error) if keyward_outgoing::is_untrusted(error) => Some(Cause::Untrusted),
+            Self::Connect(_) => Some(Cause::NoAnswer(NoAnswer::NotConnected)),
+            Self::Timeout => Some(Cause::NoAnswer(NoAnswer::Timeout)),
+            Self::Lost(_) => Some(Cause::NoAnswer(NoAnswer::ConnectionLost)),
+            Self::Http2(error) if error.is_io() => Some(Cause::NoAnswer(NoAnswer::ConnectionLost)),
+            Self::Refused | Self::NotHttp1 | Self::Http2(_) | Self::TooLong => None,
+        };
+        let error = CallError {
             code: None,
             message: shown(attempt, &format!("{}: {self}", attempt.endpoint)),
             retryable: true,
             outcome_unknown: attempt.request.changes && !is_unsent,
             throttle: None,
-        }
+        };
+        CallFailure { error, cause }
     }
 }
 
 /// What a response says.
-pub(super) type Outcome = Result<Reply, CallError>;
+pub(super) type Outcome = Result<Reply, CallFailure>;
 
 /// A string that is copied only if it has escapes.
 #[derive(Deserialize)]
@@ -108,7 +118,7 @@ pub(super) fn read(
             let operation = target.trim_start_matches("TrentService.");
             wrong_response(&format!("the body of {operation} is not JSON of AWS KMS"))
         }),
-        _ => Err(error(attempt, status, error_type, body)),
+        _ => Err(error(attempt, status, error_type, body).into()),
     }
 }
 

@@ -131,7 +131,7 @@ fn responses_of_other_servers_are_understood() {
     assert_eq!(read(200, None, r#"{ "Mac": "\/w==", "Plaintext": null }"#).unwrap().blob, [255]);
     assert_eq!(read(200, None, r#"{"Signature":null,"Mac":"/w=="}"#).unwrap().blob, [255]);
     for body in ["<html>", r#"{"Mac":"!"}"#, r#"{"Mac":"#] {
-        let message = read(200, None, body).unwrap_err().message;
+        let message = read(200, None, body).unwrap_err().error.message;
         assert!(message.starts_with("wrong response") && message.contains("of ListKeys"));
     }
     let quoting = format!(r#"{{"__type":"a.b#Denied","Message":"{TOKEN} {SECRET}\nmore"}}"#);

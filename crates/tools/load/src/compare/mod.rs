@@ -114,7 +114,10 @@ fn warnings(runs: &[SavedRun; 2], settings: &[Setting]) -> Vec<String> {
     if !names.is_empty() {
         all.push(format!("the runs' settings differ: {}", names.join(", ")));
     }
-    if runs.iter().any(|run| run.rates().is_some() && run.probes.is_empty()) {
+    if runs
+        .iter()
+        .any(|run| run.offered_rate() != crate::OfferedRate::Unset && run.probes.is_empty())
+    {
         all.push("in an open loop, the goodput follows --rate: compare the latencies".to_owned());
     }
     for (label, run) in LABELS.into_iter().zip(runs) {

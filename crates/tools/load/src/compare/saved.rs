@@ -1,5 +1,6 @@
 //! Reads the JSON report of a run. Fields that release 0.1.0 lacks must stay optional.
 
+use crate::OfferedRate;
 use keyward_input::{Input, InputError};
 use keyward_model::stored_texts;
 use serde::Deserialize;
@@ -31,6 +32,8 @@ pub struct SavedRun {
     pub(super) version: String,
     pub(super) command: String,
     pub(super) parameters: Vec<(String, String)>,
+    /// Earlier releases have it only in the words of the parameter `Pace`.
+    offered_rate: Option<OfferedRate>,
     pub(super) scheduled: u64,
     pub(super) succeeded: u64,
     pub(super) goodput_per_second: Amount,
@@ -110,14 +113,19 @@ impl SavedRun {
         self.parameters.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
-    /// Returns the rates of an open loop, as `--rate` had them.
-    pub(super) fn rates(&self) -> Option<&str> {
-        stored_texts::open_loop_rates(self.parameter("Pace")?)
+    pub(super) fn offered_rate(&self) -> OfferedRate {
+        self.offered_rate.unwrap_or_else(|| {
+            match self.parameter("Pace").and_then(stored_texts::open_loop_rates) {
+                None => OfferedRate::Unset,
+                Some(rates) if rates.contains("..") || rates.contains(',') => OfferedRate::Changing,
+                Some(_) => OfferedRate::Steady,
+            }
+        })
     }
 
     /// Returns whether the load had neither ramps nor stages.
     pub(super) fn is_steady(&self) -> bool {
-        self.rates().is_none_or(|rates| !rates.contains("..") && !rates.contains(','))
+        self.offered_rate() != OfferedRate::Changing
     }
 
     /// Returns the seconds, without a last one that was cut short.
