@@ -106,7 +106,7 @@ def test_a_sid_cannot_imitate_another_statement(web, dev, ada, key):
 
     put_in_one_line(statement("kms:Sign", Sid="A", Principal={"AWS": dev.arn}))
     page = explained(web, error)
-    assert page.all(".notice", "cannot be told for sure") and not page.all(".marked.info")
+    assert page.all(".notice", "not the policy that decided the call") and not page.all(".marked.info")
 
 
 def test_the_closest_statement_and_the_context_reach_the_simulator(web, dev, ada, key):

@@ -47,7 +47,7 @@ pub use json::{Pair, Value};
 pub use names::{SUMMARY_EVENT, event_name};
 pub use read::{
     CallOutcome, Filter, Order, TrailEntry, TrailFollower, TrailReader, event_time, follow, read,
-    recorded_reason,
+    recorded_denial, recorded_reason,
 };
 pub use record::{EventSource, EventType, RECORD_BYTES_MAX, Record, UserIdentity, error_code};
 pub use recorded_token::{RecordedToken, TokenFilter};

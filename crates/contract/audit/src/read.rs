@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use keyward_model::{KmsError, Reason, RegionVersion, Timestamp, stored_texts};
+use keyward_model::{DeniedBy, KmsError, Reason, RegionVersion, Timestamp, stored_texts};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
@@ -344,6 +344,19 @@ pub fn recorded_reason(record: &serde_json::Value) -> (Reason, Option<&str>) {
         code.unwrap_or_default(),
         record["errorMessage"].as_str().unwrap_or_default(),
     )
+}
+
+/// Returns the cause of the denial in a record, and the action and the resource that its message names.
+#[must_use]
+pub fn recorded_denial(record: &serde_json::Value) -> (DeniedBy, Option<(&str, Option<&str>)>) {
+    let own = &record["additionalEventData"]["keyward"];
+    if own["reason"].is_null() {
+        let message = record["errorMessage"].as_str().unwrap_or_default();
+        return (stored_texts::denied_by(message), stored_texts::denied(message));
+    }
+    let denied = &own["denied"];
+    let by = serde::Deserialize::deserialize(&denied["by"]).unwrap_or(DeniedBy::FixedRule);
+    (by, denied["action"].as_str().map(|action| (action, denied["resource"].as_str())))
 }
 
 /// Returns the first sequence number of each segment in a directory.

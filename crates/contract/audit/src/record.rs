@@ -197,6 +197,14 @@ impl<'a> Record<'a> {
                     ("reasonSubject", subject.map_or(Value::Absent, Value::Str)),
                 ],
             );
+            if let Some(denied) = &failure.denied {
+                let members = [
+                    ("by", Value::Str(denied.by.name())),
+                    ("action", Value::Str(&denied.action)),
+                    ("resource", denied.resource.as_deref().map_or(Value::Absent, Value::Str)),
+                ];
+                json::members(out, &[("denied", Value::Object(&members))]);
+            }
             if let Some(throttle) = &failure.throttle {
                 let [limit, seconds] = [throttle.limit, throttle.window_seconds]
                     .map(|it| Value::Int(it.try_into().unwrap_or(i64::MAX)));

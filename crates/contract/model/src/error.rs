@@ -26,6 +26,44 @@ pub struct KmsError {
     /// What the reason is about.
     #[serde(with = "Detail::<18>")]
     pub subject: Option<Arc<Text>>,
+    /// What was denied. The node that decides also writes the record, so this does not travel.
+    #[serde(skip)]
+    pub denied: Option<Arc<Denied>>,
+}
+
+/// What the message of a denial says, for its audit record.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Denied {
+    /// The cause.
+    pub by: DeniedBy,
+    /// The permission that the caller lacks.
+    pub action: String,
+    /// The resource, if the caller may learn of it.
+    pub resource: Option<String>,
+}
+
+/// The cause of a denial.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
+pub enum DeniedBy {
+    /// The role that a token asks for does not exist, or does not trust it.
+    RoleOfToken,
+    /// The policies do not allow the call, or its resource does not exist.
+    Policies,
+    /// A rule that no policy changes.
+    #[serde(other)]
+    FixedRule,
+}
+
+impl DeniedBy {
+    /// Returns its name in audit records.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::RoleOfToken => "RoleOfToken",
+            Self::Policies => "Policies",
+            Self::FixedRule => "FixedRule",
+        }
+    }
 }
 
 /// Compares what every Region version stores.
@@ -87,6 +125,7 @@ impl KmsError {
             throttle: None,
             reason: Reason::Plain,
             subject: None,
+            denied: None,
         }
     }
 
@@ -168,9 +207,17 @@ impl KmsError {
             message: Text::Static(""),
             reason: Reason::Plain,
             subject: None,
+            denied: None,
             outcome_unknown: false,
             throttle: None,
         }
+    }
+
+    /// Says what a denial denies, and why.
+    #[must_use]
+    pub fn denying(self, by: DeniedBy, action: &str, resource: Option<&str>) -> Self {
+        let resource = resource.map(|it| format!("{it:.300}"));
+        Self { denied: Some(Arc::new(Denied { by, action: action.to_owned(), resource })), ..self }
     }
 }
 

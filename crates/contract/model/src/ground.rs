@@ -24,6 +24,23 @@ pub enum Part {
     Other,
 }
 
+impl Part {
+    /// Returns its name in JSON.
+    #[must_use]
+    pub const fn name(self) -> &'static str {
+        match self {
+            Self::Allows => "Allows",
+            Self::Denies => "Denies",
+            Self::Misses => "Misses",
+            Self::Unclear => "Unclear",
+            Self::NoResourceAllow => "NoResourceAllow",
+            Self::NoIdentityAllow => "NoIdentityAllow",
+            Self::NeedsApproval => "NeedsApproval",
+            Self::Other => "Other",
+        }
+    }
+}
+
 /// The typed form of a finding. Members that do not apply are empty.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]

@@ -45,7 +45,7 @@ pub mod well_known;
 pub use access::{PeerAction, PeerRole};
 pub use causes::{describe, with_causes};
 pub use digits::{hex_digits, uuid_digits};
-pub use error::{KmsError, Throttle};
+pub use error::{Denied, DeniedBy, KmsError, Throttle};
 pub use error_code::ErrorCode;
 pub use ids::{
     AccountId, AliasName, DomainKeyId, EntityKind, KeyArn, KeyId, KeyMaterialId, NodeId, PARTITION,

@@ -1,10 +1,11 @@
 //! The one module that reads Keyward's own sentences.
 //!
-//! Records before 0.20.0, errors between nodes before Region version 18, saved reports and the client's `CallError` have only
-//! texts. So the words here are a format: add to them, and never change them. No permission depends on a result.
+//! These formats of earlier releases have only texts: records and saved reports before 0.20.0, errors between nodes
+//! before Region version 18, the client's `CallError`, and a node's exclusion, which the previous binary must be able
+//! to read. So the words here are a format: add to them, and never change them. No permission depends on a result.
 
 use crate::ground::{Ground, Label, Part};
-use crate::{NodeId, Reason};
+use crate::{DeniedBy, NodeId, Reason};
 
 /// Returns the id that follows the last `label` in a message.
 fn id_after<'a>(message: &'a str, label: &str) -> Option<&'a str> {
@@ -82,45 +83,6 @@ pub fn concerns_certificate(message: &str) -> bool {
     message.contains("certificate")
 }
 
-/// Returns whether a `CallError` of the bench is about a response that cannot be right.
-#[must_use]
-pub fn is_wrong_response(message: &str) -> bool {
-    message.contains("wrong response")
-}
-
-/// Returns a short reason for a `CallError` without a response.
-#[must_use]
-pub fn failure_reason(message: &str) -> String {
-    let patterns = [
-        ("the call timed out", "timeout"),
-        ("Timeout expired", "timeout"),
-        ("connect error", "no connection"),
-        ("Connection refused", "no connection"),
-        ("closed the stream", "the stream ended"),
-        ("the stream", "the stream broke"),
-        ("closed", "the connection was lost"),
-        ("reset", "the connection was lost"),
-        ("roken pipe", "the connection was lost"),
-        ("h2 protocol error", "the connection was lost"),
-    ];
-    match patterns.iter().find(|(pattern, _)| message.contains(pattern)) {
-        Some((_, reason)) => (*reason).to_owned(),
-        // Omits the endpoint, so that the failures of all nodes are counted together.
-        None => message
-            .split_once(": ")
-            .map_or(message, |(_, reason)| reason)
-            .chars()
-            .take(120)
-            .collect(),
-    }
-}
-
-/// Returns whether a message from a node already names it.
-#[must_use]
-pub fn names_node(message: &str, node: NodeId) -> bool {
-    message.contains(&format!("node {node} "))
-}
-
 /// Returns the node whose stored reason for taking no part is a suspension.
 #[must_use]
 pub fn suspended_node(exclusion: &str) -> Option<NodeId> {
@@ -138,15 +100,6 @@ pub fn open_loop_rates(pace: &str) -> Option<&str> {
 pub fn exceeded_limit(message: &str) -> Option<(u64, &str)> {
     let (limit, rest) = message.strip_prefix("Rate exceeded: ")?.split_once(" calls a ")?;
     Some((limit.parse().ok()?, rest.split(' ').next()?))
-}
-
-/// What a recorded denial names as its cause.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs)]
-pub enum DeniedBy {
-    RoleOfToken,
-    Policies,
-    FixedRule,
 }
 
 /// Returns the cause in the message of a denial.

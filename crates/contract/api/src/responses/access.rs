@@ -25,7 +25,7 @@ objects! {
         message: Option<String>,
         findings: Vec<String>,
         remedy: String,
-    } + if_any { issuer: String, subject: String, simulation: Option<Simulation>, reason: String, reason_subject: String }
+    } + if_any { issuer: String, subject: String, simulation: Option<Simulation>, reason: String, reason_subject: String, grounds: Vec<Ground> }
 
     Simulated {
         allowed: bool,

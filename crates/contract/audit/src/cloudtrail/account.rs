@@ -58,6 +58,7 @@ const MEMBERS: &[(&str, &[Reader])] = &[
     ("additionalEventData/keyward/waitsForApproval", ALL),
     ("additionalEventData/keyward/reason", BOTH_SIDES),
     ("additionalEventData/keyward/reasonSubject", BOTH_SIDES),
+    ("additionalEventData/keyward/denied", BOTH_SIDES),
     ("additionalEventData/keyward/limit", BOTH_SIDES),
     ("additionalEventData/keyward/windowSeconds", BOTH_SIDES),
     ("additionalEventData/keyward/certificateSerial", &[Main]),
@@ -147,7 +148,7 @@ pub(super) fn hide_other_keys(
     // These describe both keys of a ReEncrypt, whose source comes first.
     if resources.extract_if(.., is_hidden).count() > 0 && reader == Owner {
         take(event, "errorMessage");
-        for detail in ["reason", "reasonSubject", "limit", "windowSeconds"] {
+        for detail in ["reason", "reasonSubject", "denied", "limit", "windowSeconds"] {
             take(event, &format!("additionalEventData/keyward/{detail}"));
         }
         take(&mut event["additionalEventData"], "keyMaterialId");

@@ -10,6 +10,8 @@ pub(crate) mod principals;
 pub(crate) mod spellings;
 pub(crate) mod trust;
 
+use keyward_model::DeniedBy;
+use keyward_model::ground::{Ground, Part};
 use std::collections::BTreeMap;
 use std::sync::{Arc, LazyLock};
 
@@ -99,15 +101,24 @@ impl<'a> Requester<'a> {
         }
     }
 
+    /// Returns the error for a call that a fixed rule denies, whatever the policies say.
     pub(crate) fn denied(&self, action: &str, resource: &str, reason: &str) -> KmsError {
-        self.denied_on(action, Subject::Named(resource), reason)
+        self.denied_on(DeniedBy::FixedRule, action, Subject::Named(resource), reason)
     }
 
-    fn denied_on(&self, action: &str, subject: Subject<'_>, reason: &str) -> KmsError {
-        KmsError::access_denied(format!(
+    pub(crate) fn denied_on(
+        &self,
+        by: DeniedBy,
+        action: &str,
+        subject: Subject<'_>,
+        reason: &str,
+    ) -> KmsError {
+        let error = KmsError::access_denied(format!(
             "User: {} is not authorized to perform: {action}{subject} {reason}",
             self.identity.arn()
-        ))
+        ));
+        let resource = if let Subject::Named(resource) = subject { Some(resource) } else { None };
+        error.denying(by, action, resource)
     }
 
     /// Returns the error for a resource of another account that does not trust the caller. It is the
@@ -115,9 +126,10 @@ impl<'a> Requester<'a> {
     pub(crate) fn opaque_denial(&self, action: &str, subject: Subject<'_>) -> KmsError {
         if !action.starts_with("kms:") {
             let reason = Denial::NoAllow(PolicyType::Resource).reason(action);
-            return self.denied_on(action, subject, &reason);
+            return self.denied_on(DeniedBy::Policies, action, subject, &reason);
         }
         self.denied_on(
+            DeniedBy::Policies,
             action,
             if matches!(subject, Subject::Named(_)) { Subject::Hidden } else { subject },
             "because the resource does not exist in this Region, no resource-based policies allow \
@@ -277,7 +289,7 @@ impl<'a> Check<'a> {
         subject: Subject<'_>,
         decisions: &Decisions,
     ) -> Result<(), KmsError> {
-        let denied = |reason: &str| self.requester.denied_on(self.action, subject, reason);
+        let denied = |by, reason: &str| self.requester.denied_on(by, self.action, subject, reason);
         let refusal = match self.within_budget(decisions, |budget| self.verdict(budget))? {
             Ok(_) if let Some(reason) = self.link_denial() => {
                 let explanation =
@@ -285,7 +297,7 @@ impl<'a> Check<'a> {
                 let denial =
                     RecordedDenial { account: self.account, is_hidden: false, explanation };
                 decisions.reasons.lock().denial = Some(Box::new(denial));
-                return Err(denied(&format!("because {reason}")));
+                return Err(denied(DeniedBy::FixedRule, &format!("because {reason}")));
             }
             Ok(allowed) => {
                 decisions.record_allowed([allowed.by_resource, allowed.by_identity]);
@@ -306,8 +318,8 @@ impl<'a> Check<'a> {
             Some(Box::new(RecordedDenial { account: self.account, is_hidden, explanation }));
         Err(match refusal {
             _ if is_hidden => self.requester.opaque_denial(self.action, subject),
-            Refusal::Denied(denial) => denied(&denial.reason(self.action)),
-            Refusal::TwoSpellings(_) => denied(spellings::REASON),
+            Refusal::Denied(denial) => denied(DeniedBy::Policies, &denial.reason(self.action)),
+            Refusal::TwoSpellings(_) => denied(DeniedBy::FixedRule, spellings::REASON),
         })
     }
 
@@ -365,6 +377,25 @@ struct RecordedDenial {
     explanation: Explanation,
 }
 
+/// Returns what a record says of a finding besides its sentence: which statement did what.
+fn recorded_ground(ground: &Ground) -> [Pair<'_>; 4] {
+    /// A finding's sentence is no longer either.
+    const BYTES_MAX: usize = 500;
+    fn text(text: &str) -> Value<'_> {
+        if text.is_empty() {
+            Value::Absent
+        } else {
+            Value::Str(&text[..text.floor_char_boundary(BYTES_MAX)])
+        }
+    }
+    [
+        ("part", Value::Str(ground.part.name())),
+        ("label", text(&ground.label)),
+        ("forAccount", if ground.is_for_account { Value::Bool(true) } else { Value::Absent }),
+        ("miss", if ground.part == Part::Misses { text(&ground.detail) } else { Value::Absent }),
+    ]
+}
+
 impl Decisions {
     pub(crate) fn record_allowed(&self, labels: [Option<&Arc<str>>; 2]) {
         let allowed_by = &mut self.reasons.lock().allowed_by;
@@ -399,20 +430,25 @@ impl Decisions {
         };
         let Explanation { findings, remedy, .. } = &denial.explanation;
         let is_of_caller = |finding: &Finding| finding.side == Side::Caller;
-        let [caller, resource]: [Vec<String>; 2] = [true, false].map(|wanted| {
-            findings
-                .iter()
-                .filter(|one| is_of_caller(one) == wanted)
-                .map(|one| one.text.clone())
-                .collect()
+        let sides = [true, false].map(|wanted| {
+            Vec::from_iter(findings.iter().filter(|one| is_of_caller(one) == wanted))
         });
+        let [caller, resource] =
+            sides.each_ref().map(|all| Vec::from_iter(all.iter().map(|one| Value::Str(&one.text))));
+        let members = sides
+            .each_ref()
+            .map(|all| Vec::from_iter(all.iter().map(|one| recorded_ground(&one.ground))));
+        let [caller_grounds, resource_grounds] =
+            members.each_ref().map(|all| Vec::from_iter(all.iter().map(|one| Value::Object(one))));
         record((
             "denial",
             Value::Object(&[
                 ("resourceAccount", Value::Str(&denial.account.to_string())),
                 ("hiddenFromCaller", Value::Bool(denial.is_hidden)),
-                ("callerFindings", Value::StrList(&caller)),
-                ("resourceFindings", Value::StrList(&resource)),
+                ("callerFindings", Value::List(&caller)),
+                ("callerGrounds", Value::List(&caller_grounds)),
+                ("resourceFindings", Value::List(&resource)),
+                ("resourceGrounds", Value::List(&resource_grounds)),
                 (
                     if is_of_caller(remedy) { "callerRemedy" } else { "resourceRemedy" },
                     Value::Str(&remedy.text),

@@ -10,9 +10,8 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::ExplainedCall;
 use keyward_audit::{Audience, RecordedToken};
-use keyward_model::ground::Label;
-use keyward_model::stored_texts::{self, DeniedBy};
-use keyward_model::{AccountId, KmsError, Reason};
+use keyward_model::ground::{Ground, Label, Part};
+use keyward_model::{AccountId, DeniedBy, KmsError, Reason, stored_texts};
 use keyward_raft::NodeEnv;
 use keyward_state::RegionVersion;
 use serde_json::Value as Json;
@@ -92,6 +91,7 @@ impl<E: NodeEnv> Analyses<E> {
                     Some(ExplainedCall {
                         resources: Vec::new(),
                         findings,
+                        grounds: None,
                         remedy,
                         simulation: None,
                         ..own
@@ -179,35 +179,37 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
     }
     let outcome = data["keyward"]["errorCode"].as_str().or(record["errorCode"].as_str());
     let message = record["errorMessage"].as_str();
-    let mut findings = Vec::new();
+    let (mut findings, plain) = (Vec::new(), |text: String| (text, Ground::default()));
     let (reason, reason_subject) = keyward_audit::recorded_reason(record);
-    let mut remedy = recorded_remedy(outcome, reason, message.unwrap_or_default());
+    let mut remedy = recorded_remedy(outcome, reason, keyward_audit::recorded_denial(record).0);
     let shows_caller = sees_caller && (sees_resource || denial["hiddenFromCaller"] != true);
     let mut sides = [("resource", sees_resource), ("caller", shows_caller)];
     // The side that decided has the remedy, and comes first.
     sides.sort_by_key(|(side, _)| denial[format!("{side}Remedy")].is_null());
     for (side, _) in sides.into_iter().filter(|(_, is_shown)| *is_shown) {
-        findings.extend(texts(&denial[format!("{side}Findings")]).map(str::to_owned));
+        findings.extend(recorded_findings(denial, side));
         remedy = denial[format!("{side}Remedy")].as_str().unwrap_or(remedy);
     }
     if findings.is_empty() {
-        findings.extend(message.map(str::to_owned));
+        findings.extend(message.map(str::to_owned).map(plain));
     }
     let is_of_resource = |label: &str| Label::parse(label).is_some_and(Label::is_of_resource);
     let labels: Vec<_> = texts(&data["allowedBy"])
         .filter(|label| if is_of_resource(label) { sees_resource } else { sees_caller })
         .collect();
-    findings.extend(labels.iter().map(|label| format!("Allowed by {label}.")));
+    findings.extend(labels.iter().map(|label| {
+        (format!("Allowed by {label}."), Ground { label: (*label).into(), ..Part::Allows.into() })
+    }));
     if outcome.is_none() && data["allowedBy"].is_null() {
-        findings.push("The call needs no policy.".to_owned());
+        findings.push(plain("The call needs no policy.".to_owned()));
         remedy = "To prevent such calls, disable the principal.";
     }
     if let Some(rule) = data["faultRuleId"].as_str() {
-        findings.insert(0, format!("The fault rule {rule} selected this call."));
+        findings.insert(0, plain(format!("The fault rule {rule} selected this call.")));
         remedy = "End the fault rule with `keyward fault clear`, and repeat the call.";
     }
     if let Some(service) = record["userIdentity"]["invokedBy"].as_str() {
-        findings.push(format!("The service {service} made this call for the principal."));
+        findings.push(plain(format!("The service {service} made this call for the principal.")));
     }
     let (token, text) = (token.filter(|it| sees(account_in(it.provider))), |member: &Json| {
         member.as_str().map(str::to_owned)
@@ -215,6 +217,7 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
     let outcome = outcome.map_or("Success", |code| {
         if code == "AccessDenied" { "AccessDeniedException" } else { code }
     });
+    let (findings, grounds) = findings.into_iter().unzip();
     Some(ExplainedCall {
         request_id: text(&record["requestID"])?,
         time: text(&record["eventTime"])?,
@@ -224,6 +227,7 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
         outcome: outcome.to_owned(),
         message: message.map(str::to_owned),
         findings,
+        grounds: Some(grounds),
         remedy: remedy.to_owned(),
         reason: message.map(|_| reason.name().to_owned()),
         reason_subject: reason_subject.map(str::to_owned),
@@ -235,20 +239,37 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
     })
 }
 
+/// Returns the findings about one side of a denial. Earlier releases recorded only their sentences.
+fn recorded_findings(denial: &Json, side: &str) -> Vec<(String, Ground)> {
+    let grounds = &denial[format!("{side}Grounds")];
+    let finding = |(at, text): (usize, &str)| {
+        let ground = grounds.get(at).map_or_else(
+            || stored_texts::ground(text),
+            |it| Ground {
+                part: serde::Deserialize::deserialize(&it["part"]).unwrap_or_default(),
+                label: it["label"].as_str().unwrap_or_default().into(),
+                is_for_account: it["forAccount"] == true,
+                detail: it["miss"].as_str().unwrap_or_default().to_owned(),
+                ..Ground::default()
+            },
+        );
+        (text.to_owned(), ground)
+    };
+    texts(&denial[format!("{side}Findings")]).enumerate().map(finding).collect()
+}
+
 /// Like [`remedy_of`], for a record.
-fn recorded_remedy(error_code: Option<&str>, reason: Reason, message: &str) -> &'static str {
+fn recorded_remedy(error_code: Option<&str>, reason: Reason, by: DeniedBy) -> &'static str {
     match reason {
-        Reason::Denied | Reason::Plain if error_code == Some("AccessDenied") => {
-            match stored_texts::denied_by(message) {
-                DeniedBy::RoleOfToken => {
-                    "Check that the role exists, is enabled, and trusts the token's provider."
-                }
-                DeniedBy::FixedRule => "No Allow can change this. Correct what the message names.",
-                DeniedBy::Policies => {
-                    "Check that the resource exists. If another account is involved, ask it to explain this request."
-                }
+        Reason::Denied | Reason::Plain if error_code == Some("AccessDenied") => match by {
+            DeniedBy::RoleOfToken => {
+                "Check that the role exists, is enabled, and trusts the token's provider."
             }
-        }
+            DeniedBy::FixedRule => "No Allow can change this. Correct what the message names.",
+            DeniedBy::Policies => {
+                "Check that the resource exists. If another account is involved, ask it to explain this request."
+            }
+        },
         reason => remedy_of(error_code, reason),
     }
 }

@@ -1,5 +1,6 @@
 //! The two-person rule.
 
+use keyward_model::DeniedBy;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
@@ -315,13 +316,16 @@ impl<E: NodeEnv> Identities<E> {
     ) -> Result<bool, KmsError> {
         let Some(rule) = state.approval_rule() else { return Ok(false) };
         let key = parameters.iter().find(|(name, _)| name == "keyArn");
-        let call = key
-            .map_or(operation.to_owned(), |(_, arn)| format!("kms:{operation} on resource: {arn}"));
+        let arn = key.map(|(_, arn)| arn.clone());
+        let action = if arn.is_some() { format!("kms:{operation}") } else { operation.to_owned() };
+        let call =
+            arn.as_ref().map_or(action.clone(), |arn| format!("{action} on resource: {arn}"));
         let deny = |reason: &str| {
-            Err(KmsError::access_denied(format!(
+            let error = KmsError::access_denied(format!(
                 "User: {} is not authorized to perform: {call} because {reason}",
                 identity.arn()
-            )))
+            ));
+            Err(error.denying(DeniedBy::FixedRule, &action, arn.as_deref()))
         };
         if identity.is_break_glass()
             && key.is_none_or(|(_, arn)| account_in(arn) == Some(identity.principal.arn.account()))

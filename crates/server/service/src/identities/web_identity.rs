@@ -1,6 +1,7 @@
 //! AssumeRoleWithWebIdentity for a verified token: who may, and the session
 //! (`docs/decisions/0028-web-identity.md`).
 
+use crate::access::authorize::trust::not_authorized;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
@@ -33,11 +34,6 @@ const SESSION_NAME_DEFAULT: &str = "web-identity";
 pub(crate) struct TrustedToken {
     token: Arc<VerifiedToken>,
     role: Arc<Entity>,
-}
-
-/// The same for a role that does not exist, is disabled, or does not trust the token.
-fn not_authorized() -> KmsError {
-    KmsError::access_denied("Not authorized to perform sts:AssumeRoleWithWebIdentity")
 }
 
 fn session_name(request: &ActionRequest) -> &str {

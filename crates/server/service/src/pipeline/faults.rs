@@ -1,6 +1,8 @@
 //! The effects of fault rules. A selected call passes the same pipeline, and so has its record. A rule
 //! can only make it fail there, or hold its response back afterwards.
 
+use crate::access::authorize::Subject;
+use keyward_model::DeniedBy;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -73,7 +75,8 @@ pub(super) fn check(rule: &FaultRule, caller: &Requester<'_>, call: &Call) -> Re
         (C::AccessDeniedException, _) => {
             let action = operation.action();
             let reason = format!("because no identity-based policy allows the {action} action");
-            return Err(caller.denied(action, arn.unwrap_or("*"), &reason));
+            let subject = Subject::Named(arn.unwrap_or("*"));
+            return Err(caller.denied_on(DeniedBy::Policies, action, subject, &reason));
         }
         (C::DisabledException, Some(arn)) => format!("{arn} is disabled."),
         (C::KMSInvalidStateException, Some(arn)) => format!("{arn} is pending deletion."),

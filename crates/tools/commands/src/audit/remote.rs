@@ -7,7 +7,7 @@ use keyward_audit::{
 };
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
-use keyward_model::{NodeId, Region, Timestamp, stored_texts};
+use keyward_model::{NodeId, Region, Timestamp};
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
@@ -63,7 +63,7 @@ impl RegionHeads {
 
 /// Returns a message that names the node once.
 pub fn about_node(node: NodeId, message: &str) -> String {
-    if stored_texts::names_node(message, node) {
+    if message.contains(&format!("node {node} ")) {
         return message.to_owned();
     }
     format!("node {node}: {message}")

@@ -2,6 +2,7 @@
 //! session's later calls.
 
 use keyward_audit::ClientDetails;
+use keyward_model::DeniedBy;
 use keyward_model::{KmsError, Region, Timestamp};
 use keyward_policy::{
     ASSUME_ROLE_WITH_WEB_IDENTITY, Allowed, Budget, ConditionKey, Context, Explanation,
@@ -12,6 +13,12 @@ use keyward_state::{Entity, RegionVersion, Session, SessionKind, State};
 
 use super::conditions::{circumstance, stored_tag};
 use super::{Decisions, RecordedDenial, principals, spellings};
+
+/// Returns the one error for a role that does not exist, is disabled, or does not trust the token.
+pub(crate) fn not_authorized() -> KmsError {
+    KmsError::access_denied(format!("Not authorized to perform {ASSUME_ROLE_WITH_WEB_IDENTITY}"))
+        .denying(DeniedBy::RoleOfToken, ASSUME_ROLE_WITH_WEB_IDENTITY, None)
+}
 
 /// Returns the claims in the form that decisions take.
 pub(crate) fn claims(identity: &keyward_state::WebIdentity) -> WebIdentity<'_> {
@@ -100,9 +107,7 @@ impl<'a> TrustCheck<'a> {
         let account = self.role.account;
         decisions.reasons.lock().denial =
             Some(Box::new(RecordedDenial { account, is_hidden: false, explanation }));
-        Err(KmsError::access_denied(format!(
-            "Not authorized to perform {ASSUME_ROLE_WITH_WEB_IDENTITY}"
-        )))
+        Err(not_authorized())
     }
 
     /// Explains the result of [`Self::enforce`].

@@ -6,7 +6,6 @@ use keyward_api::Operation;
 use keyward_api::actions::Action;
 use keyward_api::responses::Simulation;
 use keyward_audit::RecordedToken;
-use keyward_model::stored_texts;
 use keyward_policy::ASSUME_ROLE_WITH_WEB_IDENTITY;
 use serde_json::Value as Json;
 
@@ -29,7 +28,7 @@ pub(super) fn simulation(record: &Json) -> Option<Simulation> {
         return None;
     }
     let operation = Operation::named(name);
-    let (action, named) = match record["errorMessage"].as_str().and_then(stored_texts::denied) {
+    let (action, named) = match keyward_audit::recorded_denial(record).1 {
         Some(denied) => denied,
         None if let Some(operation) = operation => (*operation.actions().first()?, None),
         None => (Action::named(name)?.permission, None),
@@ -112,7 +111,7 @@ mod tests {
     #[test]
     fn a_denied_destination_is_simulated_with_its_own_key_and_context() {
         let message = "User: arn:u is not authorized to perform: kms:ReEncryptTo on this resource";
-        let record = json!({
+        let mut record = json!({
             "eventName": "ReEncrypt",
             "errorMessage": message,
             "userIdentity": {"arn": "arn:u"},
@@ -129,6 +128,10 @@ mod tests {
             "KeyId": "to",
             "Context": {"kms:EncryptionContext:b": "2"},
         });
+        assert_eq!(json!(simulation(&record)), expected, "a record of an earlier release");
+        record["errorMessage"] = "other words".into();
+        record["additionalEventData"]["keyward"] =
+            json!({"reason": "Denied", "denied": {"by": "Policies", "action": "kms:ReEncryptTo"}});
         assert_eq!(json!(simulation(&record)), expected);
     }
 }

@@ -63,13 +63,15 @@ pub(crate) fn simulated(answer: &Simulated) -> Vec<Finding<'_>> {
         .collect()
 }
 
-/// Returns the findings of a record, without the error's message. A record has only sentences. One that
-/// a simulation has made just `now` means the same.
+/// Returns the findings of a record, without the error's message. One that a simulation has made just `now`
+/// means the same, and says more. A node of an earlier release sends only sentences.
 pub(crate) fn recorded<'a>(call: &'a ExplainedCall, now: &[Finding<'a>]) -> Vec<Finding<'a>> {
-    let texts = call.findings.iter().filter(|text| Some(*text) != call.message.as_ref());
-    let finding = |text: &'a String| {
-        let repeated = now.iter().find(|it| it.text == text).cloned();
-        repeated.unwrap_or_else(|| Finding { text, ground: stored_texts::ground(text) })
+    let texts =
+        call.findings.iter().enumerate().filter(|(_, text)| Some(*text) != call.message.as_ref());
+    let finding = |(at, text): (usize, &'a String)| {
+        let repeated = now.iter().find(|it| it.text == text).map(|it| &it.ground);
+        let known = repeated.or_else(|| call.grounds.as_ref()?.get(at));
+        Finding { text, ground: known.cloned().unwrap_or_else(|| stored_texts::ground(text)) }
     };
     texts.map(finding).collect()
 }
