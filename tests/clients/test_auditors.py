@@ -3,6 +3,7 @@
 import csv
 import datetime
 import json
+import re
 import uuid
 
 import production
@@ -66,6 +67,21 @@ def test_naming_another_account_hides_no_call(operator, auditor, outsider):
     seen = {event["eventName"]: event["requestParameters"] for event in events(auditor, f"--principal {person.arn}")}
     assert seen["DenyRequest"]["reason"] == root(OTHER_ACCOUNT)
     assert OTHER_ACCOUNT in seen["ListKeyAccess"]["keyId"]
+
+
+def test_a_denied_call_does_not_show_whether_another_accounts_key_exists(operator, auditor, outsider):
+    person, existing = person_with(operator, allow("*")), outsider("key create")["Arn"]
+    missing = f"{existing.split('/')[0]}/{uuid.uuid4()}"
+    for key in existing, missing:
+        person.fails(f"key encrypt {key}")
+
+    def lasting(event):
+        own = event["additionalEventData"]["keyward"]
+        text = json.dumps(event | {"additionalEventData": event["additionalEventData"] | {"keyward": sorted(own)}})
+        return re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}|\d\d:\d\d:\d\d", "", text)
+
+    one, other = map(lasting, events(auditor, f"--principal {person.arn} --event Encrypt"))
+    assert one == other
 
 
 def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(binary, tmp_path):

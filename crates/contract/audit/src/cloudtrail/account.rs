@@ -156,6 +156,10 @@ pub(super) fn hide_other_keys(
             parameters.retain(|name, _| name.starts_with(side));
         }
     }
+    // The event for a key that does not exist has no list either.
+    if event["resources"].as_array().is_some_and(Vec::is_empty) {
+        take(event, "resources");
+    }
 }
 
 /// A session keeps the token that began its chain, which may have been in another account. Returns
