@@ -9,7 +9,6 @@
 
 mod backup;
 mod break_glass;
-mod ca_file;
 mod cluster;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]

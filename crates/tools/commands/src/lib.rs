@@ -25,6 +25,7 @@ mod budgets;
 pub mod certificate_files;
 pub mod certificates;
 mod checks;
+pub mod cluster;
 pub mod cluster_health;
 mod command;
 pub mod diagnose;

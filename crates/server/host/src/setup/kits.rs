@@ -1,5 +1,6 @@
 //! `keyward setup kits`.
 
+use keyward_commands::cluster::ca_file::AFTER_REMOVAL;
 use std::path::PathBuf;
 
 use clap::Args;
@@ -17,7 +18,6 @@ use super::description::FRONT;
 use super::directory::{CA, DESCRIPTION, Directory, JOB_CERTIFICATE, write_private};
 use super::kit::{INVITATION, Kit};
 use super::members;
-use crate::ca_file::AFTER_REMOVAL;
 use crate::cluster::prepare::prepare_files;
 
 const INVITATION_SECONDS: u32 = 3600;
