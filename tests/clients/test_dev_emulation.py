@@ -4,7 +4,6 @@ import base64
 import hmac
 import http.client
 import json
-import resource
 import subprocess
 
 import boto3
@@ -148,8 +147,8 @@ def test_a_file_beyond_the_limits_is_refused_in_little_memory(dev, name, text, w
     (path := dev.directory / name).write_text(text)
     line = f"bench --workload={path}" if name == "load.toml" else f"dev up --data={dev.data} --seed={path}"
     result = subprocess.run(
-        [dev.binary, *line.split()],
-        preexec_fn=lambda: resource.setrlimit(resource.RLIMIT_DATA, (1 << 30, 1 << 30)),
+        # With `preexec_fn`, the threads of gRPC would run in the forked child, and can abort it.
+        ["prlimit", f"--data={1 << 30}", dev.binary, *line.split()],
         capture_output=True,
         text=True,
         timeout=60,
