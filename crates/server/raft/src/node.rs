@@ -392,7 +392,7 @@ impl<E: NodeEnv> Node<E> {
         self.admit_at(self.env.boot_now())
     }
 
-    /// Like [`Self::admit_now`], at a time just read from [`Env::boot_now`]. It reads a few atomics
+    /// Like [`Self::admit_now`], at a time just read from [`keyward_env::Env::boot_now`]. It reads a few atomics
     /// and one pointer.
     pub fn admit_at(&self, now: Duration) -> Result<Arc<State>, NotServing> {
         let cell = self.leases.cell();

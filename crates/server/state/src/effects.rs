@@ -58,7 +58,7 @@ impl Asked<'_> {
 }
 
 impl State {
-    /// Returns the effects of a call, apart from [`Self::policy_changes`].
+    /// Returns the effects of a call, apart from `policy_changes`.
     #[must_use]
     pub fn effects<'a>(&'a self, asked: &Asked<'a>) -> Vec<Effect<'a>> {
         let rpc = RPCS.iter().find(|rpc| rpc.name == asked.operation);

@@ -52,7 +52,7 @@ impl<E: NodeEnv> Node<E> {
         self.wall_at(self.env.boot_now())
     }
 
-    /// Like [`Self::wall_now`], at a time just read from [`Env::boot_now`].
+    /// Like [`Self::wall_now`], at a time just read from [`keyward_env::Env::boot_now`].
     #[must_use]
     pub fn wall_at(&self, now: Duration) -> Timestamp {
         let region_ms = self.time.now(now);

@@ -75,7 +75,7 @@ impl<E: NodeEnv> Cluster<E> {
         Some((own, needs_of_region(&voters)))
     }
 
-    /// Returns the value of [`NEEDS_HEADER`] for this Region's responses.
+    /// Returns the value of the header `keyward-needs` for this Region's responses.
     #[must_use]
     pub fn needs_header(&self) -> Option<String> {
         let (own, mut needs) = self.region_needs()?;

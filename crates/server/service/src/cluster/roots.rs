@@ -64,7 +64,7 @@ pub trait RootStore: Send + Sync + 'static {
         None
     }
 
-    /// Returns the Regions without which a root does not open, as in [`crate::NEEDS_HEADER`].
+    /// Returns the Regions without which a root does not open, as in the header `keyward-needs`.
     fn needs(&self, _root: &RootId) -> Vec<String> {
         Vec::new()
     }

@@ -128,7 +128,7 @@ pub struct RootInfo {
     pub copies: u64,
     /// The number of all domain keys.
     pub domain_keys: u64,
-    /// The Regions without which the root does not open, as in [`crate::NEEDS_HEADER`].
+    /// The Regions without which the root does not open, as in the header `keyward-needs`.
     #[serde(with = "codec::Since::<9>")]
     pub needs: Vec<String>,
 }

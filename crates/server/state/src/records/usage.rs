@@ -158,7 +158,7 @@ pub(crate) fn scan(
 
 impl RecordsPart {
     /// Visits the totals of calls in `hours`, in no particular order. Blocks and fails like
-    /// [`Self::usage_report`].
+    /// `usage_report`.
     pub fn visit_calls(
         rows: &dyn StoreSnapshot,
         hours: &Range<Hour>,

@@ -99,7 +99,7 @@ impl StoresPart {
         self.pending.get(cluster)?.get(&key)
     }
 
-    /// Returns the number of the last deletion of a store's credential ([`Self::deletion_count`]).
+    /// Returns the number of the last deletion of a store's credential (`deletion_count`).
     #[must_use]
     pub fn last_credential_deletion(&self) -> u64 {
         self.credential_deletion
