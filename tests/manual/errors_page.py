@@ -74,4 +74,6 @@ def generate() -> dict[str, str]:
         *("## Names in IAM and STS", QUERY, table(["error", "in", "is called", "HTTP"], query_names())),
         *("## Exit status", EXIT, table(["status", "meaning"], statuses)),
     ]
-    return {"errors.md": page("Errors", "crates/contract/model/src/error_code.rs and the code that reports errors", *blocks)}
+    return {
+        "errors.md": page("Errors", "crates/contract/model/src/error_code.rs and the code that reports errors", *blocks)
+    }
