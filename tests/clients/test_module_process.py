@@ -47,7 +47,9 @@ def node(binary, tmp_path, token):
 
 
 def process_of(node, module):
-    children = run("ps", "-ww", "--ppid", str(node.process.pid), "-o", "pid=,args=").splitlines()
+    # `ps` fails if it lists nothing, so it lists the node too.
+    pid = str(node.process.pid)
+    children = run("ps", "-ww", "--pid", pid, "--ppid", pid, "-o", "pid=,args=").splitlines()
     return next((int(line.split()[0]) for line in children if line.endswith(Path(module).name)), None)
 
 
