@@ -1,5 +1,5 @@
 //! The form in which a part declares a table, beside the type of its rows. Loading, snapshots, the journal,
-//! the list of formats and the checks in `invariants.rs` follow from the declarations.
+//! the list of formats, the budgets and the checks in `invariants.rs` follow from the declarations.
 
 use std::{fmt, io};
 
@@ -79,6 +79,12 @@ pub(crate) trait Indexed: Schema {
 
     /// Inserts or replaces a row in memory.
     fn index(part: &mut Self::Part, row: Self::Row);
+}
+
+/// A kind of row that counts against a budget, and that can be removed.
+pub(crate) trait Removable: Indexed {
+    /// Removes a row that is in memory, and stops counting it.
+    fn unindex(part: &mut Self::Part, row: &Self::Row);
 }
 
 type Load = fn(&mut State, &dyn StoreSnapshot) -> io::Result<()>;
@@ -167,9 +173,75 @@ pub(crate) fn big_endian(key: &u64) -> Vec<u8> {
 ///
 /// With `key_of` and `index`, the rows are loaded into memory, and `fn` names the method of `Tx` that writes one.
 /// With `load`, that function loads them. With neither, they stay on disk.
+///
+/// With `budget Counts`, each row counts with its [size](crate::budgets::sizes::Charged) while it is in memory. The
+/// declaration then has `replaces`, which finds the row with the same key, and `index` names the method of the part that
+/// counts and inserts a row. If rows can be removed, it also has `unindex`, for [`Tx::remove`](crate::tx::Tx::remove).
 macro_rules! table {
     (
         $(#[$doc:meta])+
+        $schema:ident: $table:ident = $number:literal, $name:literal in $module:ident::$part:ident,
+        since $since:ident,
+        backup $urgency:ident, restore $restore:ident, link $link:ident, budget Counts;
+        row $row:ty, key $key:ty as $key_bytes:expr;
+        key_of $key_of:expr;
+        replaces |$old_part:ident, $new:ident| $old:expr;
+        index $method:ident($held:ty) = $index:expr;
+        $(unindex $unindex:expr;)?
+        $(fn $put:ident;)?
+    ) => {
+        $crate::tables::table! {
+            @declare $(#[$doc])+
+            $schema: $table = $number, $name in $module::$part, since $since,
+            backup $urgency, restore $restore, link $link, budget Counts;
+            row $row, key $key as $key_bytes;
+            key_of $key_of; index |part, row| part.$method(<$held>::from(row)); $(fn $put;)?
+        }
+
+        impl $schema {
+            /// Returns the size of the row in memory that has the same key.
+            fn size_in_memory($old_part: &$crate::$module::$part, $new: &$row) -> Option<(keyward_model::AccountId, u64)> {
+                use $crate::budgets::sizes::Charged as _;
+                $old.map(|old| old.charge())
+            }
+        }
+
+        impl $crate::$module::$part {
+            /// Inserts or replaces a row in memory, and counts the difference.
+            pub(crate) fn $method(&mut self, row: $held) {
+                let old = $schema::size_in_memory(self, &row);
+                self.footprint.replace(old, $crate::budgets::sizes::Charged::charge(&row));
+                let index: fn(&mut Self, $held) -> _ = $index;
+                index(self, row);
+            }
+        }
+
+        $(impl $crate::tables::Removable for $schema {
+            fn unindex(part: &mut Self::Part, row: &$row) {
+                if let Some(size) = Self::size_in_memory(part, row) {
+                    part.footprint.release(size);
+                }
+                let unindex: fn(&mut Self::Part, &$row) -> _ = $unindex;
+                unindex(part, row);
+            }
+        })?
+    };
+    (
+        $(#[$doc:meta])+
+        $schema:ident: $table:ident = $number:literal, $name:literal in $module:ident::$part:ident,
+        since $since:ident,
+        backup $urgency:ident, restore $restore:ident, link $link:ident, budget Ignores;
+        $($rows:tt)+
+    ) => {
+        $crate::tables::table! {
+            @declare $(#[$doc])+
+            $schema: $table = $number, $name in $module::$part, since $since,
+            backup $urgency, restore $restore, link $link, budget Ignores;
+            $($rows)+
+        }
+    };
+    (
+        @declare $(#[$doc:meta])+
         $schema:ident: $table:ident = $number:literal, $name:literal in $module:ident::$part:ident,
         since $since:ident,
         backup $urgency:ident, restore $restore:ident, link $link:ident, budget $budget:ident;

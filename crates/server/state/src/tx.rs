@@ -8,7 +8,7 @@ use keyward_model::{KeyMaterialId, Timestamp};
 use crate::codec;
 use crate::state::State;
 use crate::store::{Batch, Change};
-use crate::tables::{Indexed, Schema};
+use crate::tables::{Budget, Indexed, Removable, Schema};
 
 /// Implemented by the part `P`, by the parts after it, and by the whole state.
 pub(crate) trait Uses<P> {
@@ -36,6 +36,12 @@ impl<'a, P> Tx<'a, P> {
         Tx::new(self.state.part_mut(), self.batch.0, self.now)
     }
 
+    /// Removes a row that counts against a budget.
+    pub(crate) fn remove<T: Removable<Part = P>>(&mut self, row: &T::Row) {
+        self.batch.0.delete(T::DECLARATION.table, T::KEY_BYTES(&T::KEY_OF(row)));
+        T::unindex(self.state, row);
+    }
+
     /// Returns the same changes with another stamp.
     pub(crate) fn at(&mut self, now: Timestamp) -> Tx<'_, P> {
         Tx::new(self.state, self.batch.0, now)
@@ -59,6 +65,7 @@ impl<P> PartBatch<'_, P> {
     }
 
     pub(crate) fn delete<T: Schema<Part = P>>(&mut self, key: &T::Key) {
+        const { assert!(matches!(T::DECLARATION.budget, Budget::Ignores), "use `Tx::remove`") };
         self.0.delete(T::DECLARATION.table, T::KEY_BYTES(key));
     }
 

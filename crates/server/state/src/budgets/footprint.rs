@@ -1,12 +1,8 @@
 //! The sum of the sizes of each account's rows. It is an index: it follows from the rows, so it is
 //! not stored, and is the same after a restart.
 
-use std::sync::Arc;
-
 use keyward_model::AccountId;
 use rpds::RedBlackTreeMapSync;
-
-use super::sizes::Charged;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub(crate) struct Footprint {
@@ -29,11 +25,7 @@ impl Footprint {
         self.accounts.keys().copied()
     }
 
-    pub(crate) fn update(
-        &mut self,
-        (account, bytes): (AccountId, u64),
-        update: fn(u64, u64) -> u64,
-    ) {
+    fn update(&mut self, (account, bytes): (AccountId, u64), update: fn(u64, u64) -> u64) {
         self.total = update(self.total, bytes);
         match update(self.of(account), bytes) {
             0 => drop(self.accounts.remove_mut(&account)),
@@ -44,15 +36,15 @@ impl Footprint {
         }
     }
 
-    /// Counts a row, which replaces `old`.
-    pub(crate) fn put<R: Charged>(&mut self, old: Option<&Arc<R>>, new: &R) {
-        self.update(new.charge(), u64::saturating_add);
+    /// Counts a size, which replaces `old`.
+    pub(crate) fn replace(&mut self, old: Option<(AccountId, u64)>, new: (AccountId, u64)) {
+        self.update(new, u64::saturating_add);
         if let Some(old) = old {
-            self.remove(&**old);
+            self.release(old);
         }
     }
 
-    pub(crate) fn remove<R: Charged>(&mut self, row: &R) {
-        self.update(row.charge(), u64::saturating_sub);
+    pub(crate) fn release(&mut self, old: (AccountId, u64)) {
+        self.update(old, u64::saturating_sub);
     }
 }

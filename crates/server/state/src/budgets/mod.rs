@@ -18,7 +18,7 @@ pub use self::limits::{BudgetScope, BudgetUse};
 pub struct BudgetsPart {
     pub(crate) earlier: crate::cluster::ClusterPart,
     limits: Arc<Budgets>,
-    /// Whoever inserts or removes a row of an account counts it here.
+    /// The tables that declare `budget Counts` count their rows here.
     pub(crate) footprint: Footprint,
 }
 

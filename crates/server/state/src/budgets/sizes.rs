@@ -5,6 +5,7 @@
 //! Disabling and revoking change no size. `tests/state/memory.rs` compares them with an allocator.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use keyward_model::AccountId;
 
@@ -12,6 +13,12 @@ use keyward_model::AccountId;
 pub(crate) trait Charged {
     /// Returns the account, and the row's size in bytes.
     fn charge(&self) -> (AccountId, u64);
+}
+
+impl<R: Charged> Charged for Arc<R> {
+    fn charge(&self) -> (AccountId, u64) {
+        (**self).charge()
+    }
 }
 
 /// What the allocator adds to a string, at most.

@@ -71,10 +71,9 @@ table! {
     backup WithOthers, restore Changes, link Changes, budget Counts;
     row Approval, key String as raw;
     key_of |approval| approval.id.clone();
-    index |part, approval| {
-        part.earlier.footprint.put(part.approvals.get(&approval.id), &approval);
-        Arc::make_mut(&mut part.approvals).insert(approval.id.clone(), Arc::new(approval))
-    };
+    replaces |part, approval| part.approvals.get(&approval.id);
+    index index_approval(Arc<Approval>) = |part, row| Arc::make_mut(&mut part.approvals).insert(row.id.clone(), row);
+    unindex |part, approval| Arc::make_mut(&mut part.approvals).remove(&approval.id);
     fn put_approval;
 }
 

@@ -26,6 +26,7 @@ use crate::ids::HomeId;
 use crate::links::bounds::bounded_time;
 use crate::links::feed::FeedRef;
 use crate::named_rows::NamedRows;
+use crate::tables::Removable;
 use crate::tables::{encoded, table};
 
 /// Maximum size of all entities that a Region creates, in bytes. Every linked node stores them.
@@ -96,7 +97,9 @@ table! {
     backup AtOnce, restore Changes, link Sends, budget Counts;
     row Entity, key (HomeId, String) as encoded;
     key_of |entity| (entity.home, entity.arn.clone());
-    index |part, entity| part.index_entity(Arc::new(entity));
+    replaces |part, entity| part.entity_row(&entity.home, &entity.arn);
+    index index_entity(Arc<Entity>) = IdentitiesPart::insert_entity;
+    unindex |part, entity| part.take_entity(&entity.home, &entity.arn);
 }
 
 /// A version of a managed policy.
@@ -412,8 +415,8 @@ impl IdentitiesPart {
     }
 
     /// Inserts or replaces an entity and its index entries.
-    pub(crate) fn index_entity(&mut self, entity: Arc<Entity>) {
-        self.remove_entity(&entity.home, &entity.arn);
+    fn insert_entity(&mut self, entity: Arc<Entity>) {
+        self.take_entity(&entity.home, &entity.arn);
         if entity.home == self.region_id() && entity.feed_index > 0 {
             self.earlier.add_to_feed(entity.feed_index, FeedRef::Entity(entity.arn.clone()));
         }
@@ -425,14 +428,12 @@ impl IdentitiesPart {
         };
         let entities = Arc::make_mut(&mut self.entities).entry(entity.home).or_insert_with(empty);
         entities.count(&entity, usize::saturating_add);
-        self.earlier.footprint.put(None, &*entity);
         entities.names.insert_mut(name_entry(&entity));
         entities.rows.insert(entity.arn.as_str().into(), entity);
     }
 
-    pub(super) fn remove_entity(&mut self, home: &HomeId, arn: &str) {
+    fn take_entity(&mut self, home: &HomeId, arn: &str) {
         let Some(old) = self.entity_row(home, arn).cloned() else { return };
-        self.earlier.footprint.remove(&*old);
         if *home == self.region_id() && old.feed_index > 0 {
             self.earlier.remove_from_feed(old.feed_index);
         }
@@ -453,7 +454,10 @@ impl IdentitiesPart {
         }
         let attached = policies_of_kinds(principal.kinds);
         if attached.is_empty() && arn.kind() != EntityKind::Service {
-            return self.remove_entity(&home, arn.as_str());
+            if let Some(derived) = self.entity_row(&home, arn.as_str()).cloned() {
+                EntitiesTable::unindex(self, &derived);
+            }
+            return;
         }
         self.index_entity(Arc::new(
             Entity::of_principal(arn, attached).created_in(home, principal.created),

@@ -74,7 +74,9 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row IssuerKeys, key (HomeId, String) as encoded;
     key_of |row| row.source.slot();
-    index |part, row| part.index_issuer_keys(Arc::new(row));
+    replaces |part, row| part.issuer_keys.get(&row.source.slot());
+    index index_issuer_keys(Arc<IssuerKeys>) = |part, row| part.issuer_keys.insert_mut(row.source.slot(), row);
+    unindex |part, row| part.issuer_keys.remove_mut(&row.source.slot());
     fn put_issuer_keys;
 }
 
@@ -107,12 +109,6 @@ impl IdentitiesPart {
     pub fn all_issuer_keys(&self) -> impl Iterator<Item = &Arc<IssuerKeys>> {
         self.issuer_keys.values()
     }
-
-    pub(super) fn index_issuer_keys(&mut self, row: Arc<IssuerKeys>) {
-        let slot = row.source.slot();
-        self.earlier.footprint.put(self.issuer_keys.get(&slot), &row);
-        self.issuer_keys.insert_mut(slot, row);
-    }
 }
 
 impl Tx<'_, IdentitiesPart> {
@@ -138,9 +134,7 @@ impl Tx<'_, IdentitiesPart> {
     pub(super) fn remove_outdated_issuer_keys(&mut self, entity: &Entity) {
         let slot = (entity.home, entity.arn.clone());
         if let Some(row) = self.state.issuer_keys.get(&slot).filter(|row| !row.source.is(entity)) {
-            self.state.earlier.footprint.remove(&**row);
-            self.state.issuer_keys.remove_mut(&slot);
-            self.batch.delete::<IssuerKeysTable>(&slot);
+            self.remove::<IssuerKeysTable>(&Arc::clone(row));
         }
     }
 }

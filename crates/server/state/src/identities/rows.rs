@@ -12,6 +12,7 @@ use super::access_key::AccessKeyReplication;
 use super::holders::Holders;
 use super::session::Session;
 use super::signing_keys::SigningScopes;
+use crate::identities::IdentitiesPart;
 use crate::ids::HomeId;
 use crate::tables::{encoded, raw, table};
 
@@ -71,7 +72,9 @@ table! {
     backup AtOnce, restore Changes, link Sends, budget Counts;
     row Principal, key PrincipalArn as |arn| arn.as_str().into();
     key_of |principal| principal.arn.clone();
-    index |part, principal| part.index_principal(Arc::new(principal));
+    replaces |part, principal| part.principals.get(principal.arn.as_str());
+    index index_principal(Arc<Principal>) = IdentitiesPart::insert_principal;
+    unindex IdentitiesPart::take_principal;
     fn put_principal;
 }
 
@@ -119,7 +122,9 @@ table! {
     backup AtOnce, restore Changes, link Sends, budget Counts;
     row ForeignPrincipal, key (PrincipalArn, HomeId) as encoded;
     key_of |row| (row.principal.arn.clone(), row.home_id);
-    index |part, row| part.index_foreign_principal(Arc::new(row));
+    replaces |part, row| part.foreign_principal(&row.principal.arn, &row.home_id);
+    index index_foreign_principal(Arc<ForeignPrincipal>) = IdentitiesPart::insert_foreign_principal;
+    unindex IdentitiesPart::take_foreign_principal;
     fn put_foreign_principal;
 }
 
@@ -190,6 +195,8 @@ table! {
     backup AtOnce, restore Changes, link Sends, budget Counts;
     row AccessKey, key String as raw;
     key_of |key| key.id.clone();
-    index |part, key| part.index_access_key(Arc::new(key));
+    replaces |part, key| part.access_keys.get(&key.id);
+    index index_access_key(Arc<AccessKey>) = IdentitiesPart::insert_access_key;
+    unindex IdentitiesPart::take_access_key;
     fn put_access_key;
 }

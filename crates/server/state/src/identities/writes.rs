@@ -11,8 +11,7 @@ use crate::tx::Tx;
 
 impl IdentitiesPart {
     /// Removes an access key, without a tombstone.
-    pub(crate) fn remove_access_key(&mut self, key: &AccessKey) {
-        self.earlier.footprint.remove(key);
+    pub(super) fn take_access_key(&mut self, key: &AccessKey) {
         if let Some(foreign) = self.foreign_replication(key).filter(|_| key.session.is_none()) {
             self.release_foreign_entries(foreign.home_id, 1);
         }
@@ -23,8 +22,7 @@ impl IdentitiesPart {
     }
 
     /// Inserts or replaces an access key and its index entries.
-    pub(crate) fn index_access_key(&mut self, key: Arc<AccessKey>) {
-        self.earlier.footprint.put(self.access_keys.get(&key.id), &key);
+    pub(super) fn insert_access_key(&mut self, key: Arc<AccessKey>) {
         if let Some(old) = self.access_keys.get(&key.id) {
             self.earlier.remove_from_feed(old.feed_index);
         } else if key.session.is_some() {
@@ -40,8 +38,7 @@ impl IdentitiesPart {
         self.access_keys.insert(key.id.as_str().into(), key);
     }
 
-    pub(crate) fn index_principal(&mut self, principal: Arc<Principal>) {
-        self.earlier.footprint.put(self.principals.get(principal.arn.as_str()), &principal);
+    pub(super) fn insert_principal(&mut self, principal: Arc<Principal>) {
         if let Some(old) = self.principals.get(principal.arn.as_str()) {
             self.earlier.remove_from_feed(old.feed_index);
         }
@@ -53,11 +50,10 @@ impl IdentitiesPart {
         self.principals.insert(principal.arn.as_str().into(), principal);
     }
 
-    pub(super) fn index_foreign_principal(&mut self, row: Arc<ForeignPrincipal>) {
+    pub(super) fn insert_foreign_principal(&mut self, row: Arc<ForeignPrincipal>) {
         let slot = (row.principal.arn.clone(), row.home_id);
         let entries = |row: &ForeignPrincipal| 1 + row.principal.certificates.len();
         let mut total = self.foreign_entries.get(&slot.1).copied().unwrap_or(0) + entries(&row);
-        self.earlier.footprint.put(self.foreign.get(&slot), &row);
         if let Some(old) = self.foreign.get(&slot) {
             total -= entries(old);
             self.earlier.remove_from_feed(old.principal.feed_index);
@@ -67,6 +63,17 @@ impl IdentitiesPart {
         self.earlier.add_to_feed(row.principal.feed_index, item);
         self.derive_entity(row.home_id, &row.principal);
         self.foreign.insert_mut(slot, row);
+    }
+
+    pub(super) fn take_principal(&mut self, principal: &Principal) {
+        self.earlier.remove_from_feed(principal.feed_index);
+        self.principals.remove(principal.arn.as_str());
+    }
+
+    pub(super) fn take_foreign_principal(&mut self, row: &ForeignPrincipal) {
+        self.earlier.remove_from_feed(row.principal.feed_index);
+        self.foreign.remove_mut(&(row.principal.arn.clone(), row.home_id));
+        self.release_foreign_entries(row.home_id, 1 + row.principal.certificates.len());
     }
 
     /// Stops counting principals, certificates or access keys of another Region.
@@ -80,8 +87,7 @@ impl IdentitiesPart {
 
 impl Tx<'_, IdentitiesPart> {
     pub(crate) fn remove_access_key(&mut self, key: &AccessKey) {
-        self.batch.delete::<AccessKeysTable>(&key.id);
-        self.state.remove_access_key(key);
+        self.remove::<AccessKeysTable>(key);
         if key.is_break_glass() {
             self.remove_ended_access_keys();
         }

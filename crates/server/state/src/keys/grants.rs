@@ -48,7 +48,9 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row Arc<Grant>, key (KeyId, GrantId) as encoded;
     key_of |grant| (grant.key, grant.id);
-    index |part, grant| part.index_grant(grant);
+    replaces |part, grant| part.grant(grant.key, grant.id);
+    index index_grant(Arc<Grant>) = |part, grant| part.grants.insert(grant);
+    unindex |part, grant| part.grants.remove(grant);
     fn put_grant;
 }
 
@@ -165,12 +167,6 @@ impl KeysPart {
         let rows = self.grants.by_retiring.range((from, Bound::Unbounded));
         rows.take_while(move |((retiring, ..), _)| retiring == arn).map(|(_, grant)| grant)
     }
-
-    /// Inserts a new grant.
-    pub(crate) fn index_grant(&mut self, grant: Arc<Grant>) {
-        self.earlier.footprint.put(None, &*grant);
-        self.grants.insert(grant);
-    }
 }
 
 impl Tx<'_, KeysPart> {
@@ -194,15 +190,13 @@ impl Tx<'_, KeysPart> {
     pub(crate) fn delete_grant(&mut self, key: KeyId, id: GrantId) -> Outcome {
         let grant = self.state.grant(key, id).cloned();
         self.remove_grant(
-            &*grant.ok_or_else(|| KmsError::not_found("The key has no grant with this id."))?,
+            &grant.ok_or_else(|| KmsError::not_found("The key has no grant with this id."))?,
         );
         DONE
     }
 
-    pub(crate) fn remove_grant(&mut self, grant: &Grant) {
-        self.batch.delete::<GrantsTable>(&(grant.key, grant.id));
-        self.state.earlier.footprint.remove(grant);
-        self.state.grants.remove(grant);
+    pub(crate) fn remove_grant(&mut self, grant: &Arc<Grant>) {
+        self.remove::<GrantsTable>(grant);
     }
 }
 

@@ -72,7 +72,8 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row MaterialDeletion, key KeyMaterialId as |id| id.bytes().to_vec();
     key_of |deletion| deletion.material;
-    index |part, deletion| part.index_material_deletion(deletion);
+    replaces |part, deletion| part.last_material_deletions.get(&deletion.material);
+    index index_material_deletion(MaterialDeletion) = KeysPart::insert_material_deletion;
     fn put_material_deletion;
 }
 

@@ -17,6 +17,7 @@ use serde::{Deserialize, Serialize};
 use super::replica_deletion::ReplicaDeletion;
 use super::rows::{Material, Rotation};
 use crate::identities::document::BoundPolicy;
+use crate::keys::KeysPart;
 use crate::tables::table;
 
 /// The most epochs kept per key. Lost changes of earlier epochs are not reported.
@@ -181,7 +182,8 @@ table! {
     backup AtOnce, restore Changes, link Sends, budget Counts;
     row MultiRegionKey, key KeyId as |id| id.bytes().to_vec();
     key_of |row| row.key;
-    index |part, row| part.index_multi_region(Arc::new(row));
+    replaces |part, row| part.multi_region.get(&row.key);
+    index index_multi_region(Arc<MultiRegionKey>) = KeysPart::insert_multi_region;
     fn put_multi_region;
 }
 

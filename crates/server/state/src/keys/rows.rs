@@ -10,6 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use super::import::Import;
 use crate::identities::document::BoundPolicy;
+use crate::keys::KeysPart;
 use crate::stores::rows::StoredKey;
 use crate::tables::{meta_row, table};
 
@@ -95,7 +96,9 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row Key, key KeyId as key_row;
     key_of |key| key.id;
-    index |part, key| part.index_key(Arc::new(key));
+    replaces |part, key| part.by_id.get(&key.id);
+    index index_key(Arc<Key>) = KeysPart::insert_key;
+    unindex KeysPart::take_key;
 }
 
 /// Stands in for the current material of a key that has none ([`Key::materials`]). No sealed key
@@ -151,7 +154,8 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row Tombstone, key KeyId as |id| id.bytes().to_vec();
     key_of |tombstone| tombstone.key;
-    index |part, tombstone| part.index_tombstone(Arc::new(tombstone));
+    replaces |part, tombstone| part.tombstones.get(&tombstone.key);
+    index index_tombstone(Arc<Tombstone>) = KeysPart::insert_tombstone;
     fn put_tombstone;
 }
 
@@ -231,6 +235,8 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row Alias, key (AccountId, AliasName) as |(account, name)| format!("{account}/{name}").into_bytes();
     key_of |alias| (alias.account, alias.name.clone());
-    index |part, alias| part.index_alias(Arc::new(alias));
+    replaces |part, alias| part.alias(alias.account, &alias.name);
+    index index_alias(Arc<Alias>) = KeysPart::insert_alias;
+    unindex KeysPart::take_alias;
     fn put_alias;
 }

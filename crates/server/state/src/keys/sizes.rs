@@ -115,17 +115,15 @@ impl Charged for Grant {
 }
 
 impl KeysPart {
-    /// Counts a key, which replaces `old`. Returns the key with the shared copy of its policy.
-    pub(super) fn charge_key(&mut self, old: Option<&Arc<Key>>, mut key: Arc<Key>) -> Arc<Key> {
+    /// Returns a key, which replaces `old`, with the shared copy of its policy. That copy counts once.
+    pub(super) fn share_policy(&mut self, old: Option<&Arc<Key>>, mut key: Arc<Key>) -> Arc<Key> {
         if let Some(policy) = &key.policy {
             let slot = (key.account, SharedPolicy(policy.document.clone()));
             let known = self.key_policies.get_key_value(&slot);
             let (slot, keys) = known.map_or((slot, 0), |(slot, keys)| (slot.clone(), *keys));
             let shared = &slot.1.0;
             if keys == 0 {
-                self.earlier
-                    .footprint
-                    .update((key.account, shared_policy_bytes(shared)), u64::saturating_add);
+                self.earlier.footprint.replace(None, (key.account, shared_policy_bytes(shared)));
             }
             if !std::ptr::eq(shared.text(), policy.document.text())
                 && let Some(policy) = &mut Arc::make_mut(&mut key).policy
@@ -134,15 +132,13 @@ impl KeysPart {
             }
             self.key_policies.insert_mut(slot, keys + 1);
         }
-        self.earlier.footprint.put(None, &*key);
         if let Some(old) = old {
-            self.release_key(old);
+            self.release_policy(old);
         }
         key
     }
 
-    pub(super) fn release_key(&mut self, key: &Key) {
-        self.earlier.footprint.remove(key);
+    pub(super) fn release_policy(&mut self, key: &Key) {
         let Some(policy) = &key.policy else { return };
         let slot = (key.account, SharedPolicy(policy.document.clone()));
         match self.key_policies.get_mut(&slot) {
@@ -150,7 +146,7 @@ impl KeysPart {
             _ => {
                 self.key_policies.remove_mut(&slot);
                 let bytes = shared_policy_bytes(&policy.document);
-                self.earlier.footprint.update((key.account, bytes), u64::saturating_sub);
+                self.earlier.footprint.release((key.account, bytes));
             }
         }
     }

@@ -16,9 +16,9 @@ use crate::tx::Tx;
 
 impl KeysPart {
     /// Inserts or replaces a key and its index entries.
-    pub(crate) fn index_key(&mut self, key: Arc<Key>) {
+    pub(super) fn insert_key(&mut self, key: Arc<Key>) {
         let old = self.by_id.get(&key.id).cloned();
-        let key = self.charge_key(old.as_ref(), key);
+        let key = self.share_policy(old.as_ref(), key);
         match old {
             Some(old) => self.unschedule(&old),
             None => {
@@ -54,8 +54,7 @@ impl KeysPart {
         self.by_id.insert_mut(key.id, key);
     }
 
-    pub(super) fn index_multi_region(&mut self, row: Arc<MultiRegionKey>) {
-        self.earlier.footprint.put(self.multi_region.get(&row.key), &row);
+    pub(super) fn insert_multi_region(&mut self, row: Arc<MultiRegionKey>) {
         if let Some(old) = self.multi_region.get(&row.key) {
             self.earlier.remove_from_feed(old.feed_index);
         }
@@ -69,30 +68,27 @@ impl KeysPart {
         }
     }
 
-    pub(super) fn index_tombstone(&mut self, tombstone: Arc<Tombstone>) {
+    pub(super) fn insert_tombstone(&mut self, tombstone: Arc<Tombstone>) {
         // A replica can be deleted, created again, and deleted again. Only the last deletion
         // counts.
         if let Some(old) = self.tombstones.get(&tombstone.key) {
             self.deletions.remove_mut(&old.number);
         }
-        self.earlier.footprint.put(self.tombstones.get(&tombstone.key), &tombstone);
         self.deletions.insert_mut(tombstone.number, tombstone.key);
         self.tombstones.insert_mut(tombstone.key, tombstone);
     }
 
-    pub(crate) fn index_alias(&mut self, alias: Arc<Alias>) {
+    pub(super) fn insert_alias(&mut self, alias: Arc<Alias>) {
         let slot = (alias.account, alias.name.clone());
         if let Some(old) = self.aliases.get(&slot).cloned() {
-            self.remove_alias(&old);
+            self.take_alias(&old);
         }
         let names = self.alias_names(alias.target).chain([&alias.name]).cloned().collect();
         self.key_aliases.insert_mut(alias.target, names);
-        self.earlier.footprint.put(None, &*alias);
         self.aliases.insert_mut(slot, alias);
     }
 
-    pub(crate) fn remove_alias(&mut self, alias: &Alias) {
-        self.earlier.footprint.remove(alias);
+    pub(super) fn take_alias(&mut self, alias: &Alias) {
         self.aliases.remove_mut(&(alias.account, alias.name.clone()));
         match self.key_aliases.get_mut(&alias.target) {
             Some(names) if names.len() > 1 => drop(names.remove(&alias.name)),
@@ -100,12 +96,10 @@ impl KeysPart {
         }
     }
 
-    pub(super) fn index_material_deletion(&mut self, deletion: MaterialDeletion) {
+    pub(super) fn insert_material_deletion(&mut self, deletion: MaterialDeletion) {
         if let Some(old) = self.last_material_deletions.get(&deletion.material) {
             self.material_deletions.remove_mut(&old.number);
-            self.earlier.footprint.remove(old);
         }
-        self.earlier.footprint.put(None, &deletion);
         self.material_deletions.insert_mut(deletion.number, deletion.material);
         self.last_material_deletions.insert_mut(deletion.material, deletion);
     }
@@ -123,9 +117,9 @@ impl KeysPart {
     }
 
     /// Removes a key and its index entries.
-    pub(crate) fn remove_key(&mut self, key: &Key) {
+    pub(super) fn take_key(&mut self, key: &Key) {
         self.unschedule(key);
-        self.release_key(key);
+        self.release_policy(key);
         if let Some(stored) = &key.store {
             self.earlier.remove_stored_key(stored);
         }
@@ -195,13 +189,11 @@ impl Tx<'_, KeysPart> {
             self.batch.delete::<KeyUsesTable>(&key.id);
         }
         self.update_lifetime(key, key.deletion_date, key.deletion_date.or(Some(self.date())));
-        self.batch.delete::<KeysTable>(&key.id);
-        self.state.remove_key(key);
+        self.remove::<KeysTable>(key);
         self.destroy_in_token(key);
     }
 
     pub(crate) fn remove_alias(&mut self, alias: &Alias) {
-        self.batch.delete::<AliasesTable>(&(alias.account, alias.name.clone()));
-        self.state.remove_alias(alias);
+        self.remove::<AliasesTable>(alias);
     }
 }

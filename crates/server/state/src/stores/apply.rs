@@ -251,7 +251,6 @@ impl Tx<'_, StoresPart> {
     }
 
     pub(crate) fn remove_store_row(&mut self, row: &StoreRow) {
-        self.batch.delete::<KeyStoresTable>(&row.slot());
-        self.state.unindex_store_row(row);
+        self.remove::<KeyStoresTable>(row);
     }
 }

@@ -105,17 +105,24 @@ impl StoresPart {
         self.credential_deletion
     }
 
+    /// Returns the row of an account that has the same key as `row`.
+    pub(super) fn store_row_like(&self, row: &StoreRow) -> Option<StoreRow> {
+        match row {
+            StoreRow::Store(store) => self.by_id.get(&store.id).cloned().map(StoreRow::Store),
+            StoreRow::Pending(row) => {
+                self.pending.get(&row.cluster)?.get(&row.key).cloned().map(StoreRow::Pending)
+            }
+            StoreRow::Hsm(_) | StoreRow::CredentialDeletion(_) => None,
+        }
+    }
+
     /// Inserts or replaces a row.
-    pub(super) fn index_store_row(&mut self, row: StoreRow) {
+    pub(super) fn insert_store_row(&mut self, row: StoreRow) {
         match row {
             StoreRow::Hsm(hsm) => self.hsms.insert_mut(hsm.cluster.clone(), hsm),
-            StoreRow::Store(store) => {
-                self.earlier.footprint.put(self.by_id.get(&store.id), &store);
-                self.by_id.insert_mut(store.id, store);
-            }
+            StoreRow::Store(store) => self.by_id.insert_mut(store.id, store),
             StoreRow::Pending(row) => {
                 let mut rows = self.pending.get(&row.cluster).cloned().unwrap_or_default();
-                self.earlier.footprint.put(rows.get(&row.key), &row);
                 rows.insert_mut(row.key, Arc::clone(&row));
                 self.pending.insert_mut(row.cluster.clone(), rows);
             }
@@ -124,20 +131,14 @@ impl StoresPart {
     }
 
     /// Removes a row that the state has.
-    pub(super) fn unindex_store_row(&mut self, row: &StoreRow) {
+    pub(super) fn take_store_row(&mut self, row: &StoreRow) {
         match row {
             StoreRow::Hsm(hsm) => drop(self.hsms.remove_mut(&hsm.cluster)),
-            StoreRow::Store(store) => {
-                self.earlier.footprint.remove(&**store);
-                self.by_id.remove_mut(&store.id);
-            }
-            StoreRow::Pending(row) => {
-                self.earlier.footprint.remove(&**row);
-                match self.pending.get_mut(&row.cluster) {
-                    Some(rows) if rows.size() > 1 => drop(rows.remove_mut(&row.key)),
-                    _ => drop(self.pending.remove_mut(&row.cluster)),
-                }
-            }
+            StoreRow::Store(store) => drop(self.by_id.remove_mut(&store.id)),
+            StoreRow::Pending(row) => match self.pending.get_mut(&row.cluster) {
+                Some(rows) if rows.size() > 1 => drop(rows.remove_mut(&row.key)),
+                _ => drop(self.pending.remove_mut(&row.cluster)),
+            },
             StoreRow::CredentialDeletion(_) => self.credential_deletion = 0,
         }
     }

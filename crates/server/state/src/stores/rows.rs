@@ -13,6 +13,7 @@ use serde::{Deserialize, Serialize};
 use crate::budgets::sizes::Charged;
 use crate::codec;
 use crate::ids::Fingerprint;
+use crate::stores::StoresPart;
 use crate::tables::{raw, table};
 
 /// A PKCS#11 token that operators offer to accounts. Callers know only its cluster id.
@@ -158,7 +159,9 @@ table! {
     backup AtOnce, restore Changes, link Changes, budget Counts;
     row StoreRow, key Vec<u8> as raw;
     key_of StoreRow::slot;
-    index |part, row| part.index_store_row(row);
+    replaces |part, row| part.store_row_like(row);
+    index index_store_row(StoreRow) = StoresPart::insert_store_row;
+    unindex StoresPart::take_store_row;
     fn put_store_row;
 }
 
@@ -236,6 +239,16 @@ impl KeyStore {
     pub(crate) fn fail(&mut self, error: ConnectionErrorCode) {
         if self.is_active() {
             self.enter(ConnectionState::Failed, Some(error));
+        }
+    }
+}
+
+impl Charged for StoreRow {
+    fn charge(&self) -> (AccountId, u64) {
+        match self {
+            Self::Store(store) => store.charge(),
+            Self::Pending(key) => key.charge(),
+            Self::Hsm(_) | Self::CredentialDeletion(_) => (AccountId::NONE, 0),
         }
     }
 }

@@ -23,11 +23,9 @@ pub(crate) fn has_same_policies(states: [&IdentitiesPart; 2], request: &Approval
 
 impl Tx<'_, IdentitiesPart> {
     pub(crate) fn remove_approvals(&mut self, matches: impl Fn(&Approval) -> bool) {
-        for (id, approval) in
-            Arc::make_mut(&mut self.state.approvals).extract_if(.., |_, one| matches(one))
-        {
-            self.state.earlier.footprint.remove(&*approval);
-            self.batch.delete::<ApprovalsTable>(&id);
+        let all = Arc::clone(&self.state.approvals);
+        for approval in all.values().filter(|one| matches(one)) {
+            self.remove::<ApprovalsTable>(approval);
         }
     }
 
@@ -231,7 +229,8 @@ impl Tx<'_, IdentitiesPart> {
 impl IdentitiesPart {
     /// Puts a removed approval back into a copy of the state, for [`Self::with_removed_row`].
     pub(crate) fn recall_approval(&mut self, approval: &Arc<Approval>) {
-        let approvals = Arc::make_mut(&mut self.approvals);
-        approvals.entry(approval.id.clone()).or_insert_with(|| Arc::clone(approval));
+        if !self.approvals.contains_key(&approval.id) {
+            self.index_approval(Arc::clone(approval));
+        }
     }
 }

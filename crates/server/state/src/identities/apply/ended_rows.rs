@@ -100,23 +100,15 @@ impl IdentitiesPart {
 
 impl Tx<'_, IdentitiesPart> {
     fn remove_name(&mut self, entity: &Entity, principal: Option<Principal>) -> Option<Principal> {
-        self.batch.delete::<EntitiesTable>(&(entity.home, entity.arn.clone()));
-        self.state.remove_entity(&entity.home, &entity.arn);
+        self.remove::<EntitiesTable>(entity);
         let principal = principal?;
-        let state = &mut *self.state;
-        state.earlier.remove_from_feed(principal.feed_index);
-        state.earlier.footprint.remove(&principal);
-        if entity.home == state.region_id() {
-            self.batch.delete::<PrincipalsTable>(&principal.arn);
-            state.principals.remove(principal.arn.as_str());
-            Some(principal)
-        } else {
-            let slot = (principal.arn, entity.home);
-            self.batch.delete::<ForeignPrincipalsTable>(&slot);
-            state.foreign.remove_mut(&slot);
-            state.release_foreign_entries(entity.home, 1 + principal.certificates.len());
-            None
+        if entity.home == self.state.region_id() {
+            self.remove::<PrincipalsTable>(&principal);
+            return Some(principal);
         }
+        let row = self.state.foreign_principal(&principal.arn, &entity.home).cloned()?;
+        self.remove::<ForeignPrincipalsTable>(&row);
+        None
     }
 
     /// Removes a row if it has ended. Returns the principal of this Region that has gone with it.

@@ -332,9 +332,8 @@ impl Tx<'_, IdentitiesPart> {
 
     /// Removes an entity that its home Region no longer has, without a tombstone.
     pub(crate) fn remove_lost_entity(&mut self, lost: &Entity) {
-        self.batch.delete::<EntitiesTable>(&(lost.home, lost.arn.clone()));
+        self.remove::<EntitiesTable>(lost);
         self.remove_outdated_issuer_keys(&lost.tombstone());
-        self.state.remove_entity(&lost.home, &lost.arn);
     }
 }
 
