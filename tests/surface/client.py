@@ -14,7 +14,7 @@ def entries(root: pathlib.Path) -> Iterator[str]:
 
 
 def module(path: str, file: pathlib.Path) -> Iterator[str]:
-    items = [item for sibling in file.parent.glob("*.rs") for item in expand_macros(read(sibling))]
+    items = [item for sibling in file.parent.rglob("*.rs") for item in expand_macros(read(sibling))]
     for item in read(file):
         if found := re.fullmatch(r"pub mod (\w+)", item.head):
             child = file.with_name(f"{found[1]}.rs")
