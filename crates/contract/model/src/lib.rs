@@ -8,6 +8,7 @@
 //! * `ids.rs`: identifiers and ARNs.
 //! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
 //! * `key_store.rs`: the ids, types and connection states of custom key stores.
+//! * `root_kinds.rs` and `root_needs.rs`: the kinds of root, and the services that roots depend on.
 //! * `error.rs`: AWS's error names, and Keyward's messages.
 //! * `reason.rs` and `ground.rs`: the typed reasons of errors, and of findings about policies.
 //! * `stored_texts.rs`: recovers both from the sentences of records and earlier nodes.
@@ -35,6 +36,7 @@ pub mod limits;
 pub mod lineage;
 mod old_names;
 mod reason;
+pub mod root_kinds;
 pub mod root_needs;
 pub mod schema;
 pub mod stored_texts;

@@ -1,4 +1,5 @@
-//! `keyward break-glass`: emergency access that several people open together.
+//! `keyward break-glass`: emergency access that several people open together. These commands can write or read
+//! shares. `keyward_commands::break_glass` has those that only call a Region.
 
 use std::fs;
 use std::os::unix::fs::DirBuilderExt;
@@ -6,13 +7,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Subcommand, value_parser};
 use keyward_api::actions::{calls, parameters as p};
-use keyward_api::responses::{Closing, Seal};
 use keyward_commands::access::{Actions, Request};
+use keyward_commands::break_glass::{BreakGlassCall, warn_about_shares};
 use keyward_model::AccountId;
-use keyward_terminal::output::{
-    Format, check_secret_output, errln, outln, print_done, print_json, print_rows,
-};
-use keyward_terminal::{ConnectArgs, Failure, NewFile, fields, row};
+use keyward_terminal::output::{Format, check_secret_output, outln, print_done, print_json};
+use keyward_terminal::{ConnectArgs, Failure, NewFile};
 use zeroize::Zeroizing;
 
 use crate::shares;
@@ -68,12 +67,8 @@ Calls with --cert. With --account, or without --cert, it calls with --operator-c
         #[arg(long)]
         reason: String,
     },
-    /// End the emergency access and the credentials that it has created. Lists its changes
-    #[command(after_help = "Example:\n  keyward break-glass close")]
-    Close,
-    /// Show whether break-glass is sealed, open or used, who opened it, why, and what it changed
-    #[command(after_help = "Example:\n  keyward break-glass status")]
-    Status,
+    #[command(flatten)]
+    Call(BreakGlassCall),
 }
 
 impl BreakGlassCommand {
@@ -127,17 +122,7 @@ impl BreakGlassCommand {
                 actions.change(request, &done).await
             }
             Self::Open { files, reason } => open(&actions, &files, &reason).await,
-            Self::Close => {
-                let closed = actions.call(Request::new(calls::CloseBreakGlass)).await?;
-                if actions.format == Format::Json {
-                    print_json(&closed);
-                } else {
-                    outln!("closed. For the next emergency, run `keyward break-glass seal`");
-                    print_changes(&closed);
-                }
-                Ok(())
-            }
-            Self::Status => status(&actions).await,
+            Self::Call(command) => command.run(&actions).await,
         }
     }
 }
@@ -164,75 +149,6 @@ async fn open(actions: &Actions, files: &[PathBuf], reason: &str) -> Result<(), 
         ),
     }
     Ok(())
-}
-
-async fn status(actions: &Actions) -> Result<(), Failure> {
-    let seals = actions.call(Request::new(calls::ListBreakGlass)).await?.accounts;
-    if actions.format == Format::Json {
-        print_json(fields![Accounts = seals]);
-    } else {
-        let row = |seal: &Seal| {
-            row![
-                Account = seal.changed.account,
-                Status = seal.status,
-                OpenedBy = seal.opened_by,
-                Reason = seal.reason,
-                Expiration = seal.expiration,
-                Threshold = seal.threshold
-            ]
-        };
-        print_rows(&Vec::from_iter(seals.iter().map(row)));
-        for seal in &seals {
-            for (names, title) in
-                [(&seal.keepers, "keepers"), (&seal.consents, "have asked to open it")]
-            {
-                if !names.is_empty() {
-                    outln!("{} {title}: {}", seal.changed.account, names.join(", "));
-                }
-            }
-            print_changes(&seal.changed);
-        }
-    }
-    for seal in seals.iter().filter(|seal| seal.status == "Sealed") {
-        let what = format!("break-glass of account {}", seal.changed.account);
-        if seal.keepers.is_empty() {
-            warn_about_shares(&what);
-        } else if seal.has_enough_keepers == Some(false) {
-            errln!(
-                "warning: {what} cannot be opened: too few keepers are enabled and separate people. \
-                 Give each a certificate for a key of their own, or seal it again"
-            );
-        }
-    }
-    Ok(())
-}
-
-fn print_changes(opening: &Closing) {
-    if let Some(changes @ [_, ..]) = opening.changes.as_deref() {
-        outln!(
-            "\nChanges in {}. Its access keys end with break-glass; all else stays:",
-            opening.account.as_str()
-        );
-        print_rows(&Vec::from_iter(changes.iter().map(|it| {
-            row![
-                Time = it.time,
-                Caller = it.caller,
-                Operation = it.operation,
-                Resource = it.resource,
-                Details = it.details
-            ]
-        })));
-    }
-    if let Some(more @ 1..) = opening.unlisted_changes {
-        outln!("and {more} more: see `keyward audit query`");
-    }
-}
-
-fn warn_about_shares(what: &str) {
-    errln!(
-        "warning: {what} opens with shares, and whoever sealed it has seen them all. Name keepers \
-         instead: keyward break-glass seal --threshold 2 --keeper user/NAME --keeper user/NAME"
-    );
 }
 
 /// Writes new shares, unless the directory has pending ones. Returns the digest of the secret that

@@ -17,7 +17,6 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use keyward_commands::cluster::MembersCommand;
-use keyward_node::setup::invitation::invite;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
@@ -48,14 +47,6 @@ pub enum ClusterCommand {
 The command waits while the Region forms, and prints the variables to set. It keeps files that fit the key, until half
 of the certificate's lifetime is over. Then it renews the certificate.")]
     Claim(ClaimArgs),
-    /// Invite a new node: print a secret token that is valid once, for a short time
-    #[command(after_help = "Example:\n  keyward cluster invite | ssh kms-2 keyward cluster join \
-                            --address kms-2.example.com:7100")]
-    Invite {
-        /// How long the token is valid, in seconds (1 to 86400)
-        #[arg(long, default_value_t = 900)]
-        valid: u32,
-    },
     /// Add this machine as a node to the Region that invited it
     #[command(after_help = "Example:\n  keyward cluster join --address kms-2.example.com:7100")]
     Join(JoinArgs),
@@ -103,7 +94,6 @@ pub async fn cluster(
         ClusterCommand::Readdress(args) => readdress(args, format).await?,
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,
         ClusterCommand::Join(args) => join(args, format).await?,
-        ClusterCommand::Invite { valid } => invite(&connect.operator()?, format, valid).await?,
         ClusterCommand::Members(command) => command.run(connect, format).await?,
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! The commands that open a node's files, roots, shares or snapshots.
+//! The commands that open a node's files, roots, shares, recovery keys or snapshots. Where a command of the same
+//! group only calls a Region, it is in `keyward_commands`.
 //!
 //! # Files
 //! Each file has one command of `keyward`. A directory of the same name has its parts. `backup/` reads stores,

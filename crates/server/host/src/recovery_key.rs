@@ -6,16 +6,13 @@ use std::path::{Path, PathBuf};
 use clap::Subcommand;
 use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
+use keyward_commands::recovery_key::{RecoveryKeyCall, fetch, no_key, print_key};
 use keyward_node::file_rollback::FileRollback;
 use keyward_node::recovery_key::{Created, PublicPart, create, read_public};
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, date, errln, print_fields};
+use keyward_terminal::output::{Format, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields, pem};
 use serde_json::json;
-
-/// What to do about a Region without a recovery key.
-pub const HOW_TO_SET: &str =
-    "keyward recovery-key create recovery.key && keyward recovery-key set recovery.key.pub";
 
 /// The commands of `keyward recovery-key`.
 #[derive(Subcommand)]
@@ -42,12 +39,6 @@ pub enum RecoveryKeyCommand {
         /// The public part
         file: PathBuf,
     },
-    /// Show the Region's recovery key (operators only)
-    #[command(after_help = "Example:\n  keyward recovery-key show")]
-    Show,
-    /// Remove the Region's recovery key: later snapshots open only with roots (operators only)
-    #[command(after_help = "Example:\n  keyward recovery-key remove")]
-    Remove,
     /// Pin the Region's authority in a recovery key that was created without --ca. Asks the Region,
     /// as an operator, unless --authority is given
     #[command(after_help = "Examples:
@@ -64,6 +55,8 @@ pub enum RecoveryKeyCommand {
         #[arg(long)]
         force: bool,
     },
+    #[command(flatten)]
+    Call(RecoveryKeyCall),
 }
 
 /// Runs a command.
@@ -85,14 +78,7 @@ pub async fn recovery_key(
                 errln!("warning: {NOT_PINNED}");
             }
         }
-        RecoveryKeyCommand::Show => print_key(format, fetch(&connect.operator()?).await?.as_ref()),
-        RecoveryKeyCommand::Remove => {
-            let client = connect.operator()?;
-            let fingerprint = fetch(&client).await?.ok_or_else(no_key)?.fingerprint;
-            let request = v1::RemoveRecoveryKeyRequest { fingerprint: fingerprint.clone() };
-            client.call(request).await?;
-            print_fields(format, &fields![Removed = fingerprint]);
-        }
+        RecoveryKeyCommand::Call(command) => command.run(connect, format).await?,
         RecoveryKeyCommand::Pin { files, authority, force } => {
             let pin = match authority {
                 Some(file) => {
@@ -119,10 +105,6 @@ fn only_authority(file: &Path) -> Result<Vec<u8>, Failure> {
     Ok(authority)
 }
 
-fn no_key() -> Failure {
-    Failure::new("the Region has no recovery key").next(HOW_TO_SET)
-}
-
 fn print_created(format: Format, created: &Created) {
     print_fields(
         format,
@@ -143,27 +125,6 @@ fn print_created(format: Format, created: &Created) {
             created.public_file.display()
         );
     }
-}
-
-fn print_key(format: Format, key: Option<&v1::RecoveryKey>) {
-    print_fields(
-        format,
-        &fields![
-            Fingerprint = key.map(|key| &key.fingerprint),
-            Set = key.map(|key| date(key.set_at.as_ref())),
-            PinnedAuthority = key.map(|key| &key.authority_sha256),
-            AuthorityReplaced = key.map(|key| key.authority_replaced)
-        ],
-    );
-    if key.is_none() {
-        errln!("warning: {}", no_key());
-    }
-}
-
-async fn fetch(client: &Client) -> Result<Option<v1::RecoveryKey>, Failure> {
-    let request = v1::GetRecoveryKeyRequest {};
-    let call = client.call(request);
-    Ok(call.await?.recovery_key)
 }
 
 /// Sets the Region's recovery key.

@@ -1,29 +1,25 @@
-//! `keyward root`: manages the root keys, for which the domain keys are sealed.
+//! `keyward root`: the commands that read a root's options, its token or a share.
+//! `keyward_commands::roots` has those that only call a Region.
 
 use std::io::IsTerminal;
 
 use clap::Subcommand;
 use keyward_client::Client;
+use keyward_commands::roots::{RootCall, remove, roots};
 use keyward_hsm::Sharing;
 use keyward_input::{Input, Kind};
 use keyward_proto::v1;
 use keyward_roots::RootSpec;
-use keyward_terminal::output::{
-    Format, check_secret_output, format_fields, outln, print_done, print_fields, print_json,
-    print_list, print_secret,
-};
-use keyward_terminal::{ConnectArgs, Failure, fields, prompt, row};
-use serde_json::json;
+use keyward_terminal::output::{Format, outln, print_done, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, fields, prompt};
 
 use crate::root_probe::{ProbeArgs, probe};
 
 /// The commands of `keyward root`.
 #[derive(Subcommand)]
 pub enum RootCommand {
-    /// List the roots of every node, and their health
-    List,
-    /// List the roots, and fail if one is unavailable or lacks a copy of a domain key. For scripts
-    Status,
+    #[command(flatten)]
+    Call(RootCall),
     /// Say whether a PKCS#11 token on this host works as a root or for a custom key store, and how
     /// fast it is. Changes nothing in the token
     Probe(ProbeArgs),
@@ -47,30 +43,6 @@ Each keeper of a share is an operator, and is the only one who can take that sha
         #[command(subcommand)]
         spec: RootSpec,
     },
-    /// Say which kinds of root a new node or a new root may have
-    ///
-    /// Members keep their roots, and `keyward diagnose` reports those of other kinds. A restore can use any root.
-    #[command(
-        after_help = "Examples:\n  keyward root admit pkcs11 tpm\n  keyward root admit --all"
-    )]
-    Admit {
-        /// file, passphrase, pkcs11, tpm, aws-kms or shamir. They replace the kinds that were admitted
-        #[arg(value_name = "KIND", required_unless_present = "all")]
-        kinds: Vec<String>,
-        /// Admit every kind again
-        #[arg(long, conflicts_with = "kinds")]
-        all: bool,
-    },
-    /// Remove a root from a node. The last root of a node cannot be removed
-    #[command(
-        after_help = "Example:\n  keyward root remove 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a"
-    )]
-    Remove {
-        /// Id of the node
-        node: u64,
-        /// Id of the root, from `keyward root list`
-        root: String,
-    },
     /// Replace a root: add the new one, then remove the old one. For a Shamir root, use `add`, and
     /// `remove` once all shares are taken
     #[command(
@@ -85,18 +57,6 @@ Each keeper of a share is an operator, and is the only one who can take that sha
         #[command(subcommand)]
         spec: RootSpec,
     },
-    /// Take your own share of a new Shamir root. It is shown only once
-    #[command(after_help = "Example:
-  keyward root take-share 2 shamir:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a
-
-The share belongs to the operator whose certificate is used (--operator-cert). `keyward root list` shows which shares
-were taken.")]
-    TakeShare {
-        /// Id of the node
-        node: u64,
-        /// Id of the root, from `keyward root list`
-        root: String,
-    },
     /// Submit a share to unlock a Shamir root. The command prompts for the share, and does not show
     /// it
     #[command(after_help = "Example:\n  keyward root submit-share 2 \
@@ -108,57 +68,6 @@ were taken.")]
         /// Id of the root, from `keyward root list`
         root: String,
     },
-}
-
-async fn roots(client: &Client) -> Result<v1::ListRootsResponse, Failure> {
-    let request = v1::ListRootsRequest {};
-    Ok(client.call(request).await?)
-}
-
-fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
-    let share = |share: &v1::RootShare| match format {
-        Format::Table => json!(format!("{} ({})", share.keeper, share.state)),
-        Format::Json => fields![Keeper = share.keeper, State = share.state].into(),
-    };
-    let rows: Vec<_> = listed
-        .roots
-        .iter()
-        .map(|root| {
-            row![
-                Node = root.node_id,
-                Root = root.root_id,
-                Health = root.health,
-                Registered = root.registered,
-                Copies = format!("{}/{}", root.copies, root.domain_keys),
-                Place = root.location,
-                Reason = root.reason,
-                Shares = Vec::from_iter(root.shares.iter().map(share)),
-                Admitted = !root.not_admitted
-            ]
-        })
-        .collect();
-    match (format, listed.admitted_kinds.join(", ")) {
-        (Format::Json, _) => {
-            print_json(fields![Roots = rows, AdmittedKinds = listed.admitted_kinds])
-        }
-        (Format::Table, kinds) => {
-            print_list(format, "Roots", &rows);
-            if !kinds.is_empty() {
-                outln!("\nThe Region admits only these kinds: {kinds}");
-            }
-        }
-    }
-    if format == Format::Table && !listed.missing_nodes.is_empty() {
-        let nodes: Vec<String> = listed.missing_nodes.iter().map(ToString::to_string).collect();
-        outln!("\nno response from node {}", nodes.join(", "));
-    }
-    warn_of_cycle(listed);
-}
-
-fn warn_of_cycle(listed: &v1::ListRootsResponse) {
-    if !listed.cycle_warning.is_empty() {
-        keyward_terminal::output::errln!("warning: {}", listed.cycle_warning);
-    }
 }
 
 /// Adds a root to a node. All paths are those of the node.
@@ -182,38 +91,14 @@ async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, F
     Ok(added.root_id)
 }
 
-async fn remove(client: &Client, node: u64, root: String) -> Result<(), Failure> {
-    let request = v1::RemoveRootRequest { node_id: node, root_id: root };
-    client.call(request).await?;
-    // Only a removal can close a cycle. It has succeeded, even if this call fails.
-    if let Ok(listed) = roots(client).await {
-        warn_of_cycle(&listed);
-    }
-    Ok(())
-}
-
 pub async fn root(
     connect: &ConnectArgs,
     format: Format,
     command: RootCommand,
 ) -> Result<(), Failure> {
     match command {
+        RootCommand::Call(command) => command.run(connect, format).await?,
         RootCommand::Probe(args) => probe(format, args).await?,
-        RootCommand::List => print_roots(format, &roots(&connect.operator()?).await?),
-        RootCommand::Status => {
-            let listed = roots(&connect.operator()?).await?;
-            print_roots(format, &listed);
-            // The health of a root is unknown until its first probe. That is no failure: each copy
-            // of a domain key was opened as soon as it was sealed for the new root.
-            let is_healthy = |root: &v1::Root| {
-                matches!(root.health.as_str(), "healthy" | "unknown")
-                    && root.registered
-                    && root.copies == root.domain_keys
-            };
-            if !listed.missing_nodes.is_empty() || !listed.roots.iter().all(is_healthy) {
-                return Err(Failure::new("not every root is healthy"));
-            }
-        }
         RootCommand::Add { node, spec } => {
             let shares = matches!(spec, RootSpec::Shamir(_));
             let id = add(&connect.operator()?, node, spec).await?;
@@ -226,18 +111,6 @@ pub async fn root(
                      which shares were taken."
                 );
             }
-        }
-        RootCommand::Admit { kinds, all: _ } => {
-            // Nobody should have to approve a misspelled kind.
-            keyward_state::RootKinds::new(&kinds)
-                .map_err(|error| Failure::new(error.message.to_string()))?;
-            let client = connect.operator()?;
-            client.call(v1::SetRootKindsRequest { kinds }).await?;
-            print_roots(format, &roots(&client).await?);
-        }
-        RootCommand::Remove { node, root } => {
-            remove(&connect.operator()?, node, root).await?;
-            print_done(format, "removed; its key file or token stays, but is not used any more");
         }
         RootCommand::Rotate { node, root, spec } => {
             let client = &connect.operator()?;
@@ -254,18 +127,6 @@ pub async fn root(
                     "\nUntil the next snapshot, backups open only with the old root or the recovery key."
                 );
             }
-        }
-        RootCommand::TakeShare { node, root } => {
-            let client = connect.operator()?;
-            check_secret_output()?;
-            let request = v1::TakeShareRequest { node_id: node, root_id: root };
-            let share = client.call(request).await?;
-            let fields = fields![Share = share.share, Number = share.index, Left = share.left];
-            print_secret(
-                &format_fields(format, &fields),
-                "the share is lost, because it is handed out only once. If the other shares do not \
-                 suffice (`keyward root list`), remove this root and add another one",
-            )?;
         }
         RootCommand::SubmitShare { node, root } => {
             let client = connect.operator()?;

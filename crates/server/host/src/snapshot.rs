@@ -9,13 +9,13 @@ mod recovery;
 mod restore;
 mod restore_error;
 mod running_members;
-mod save;
 mod verify;
 
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use keyward_backup::store::S3Options;
+use keyward_commands::snapshot_save;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
@@ -35,7 +35,7 @@ pub enum SnapshotFileCommand {
     #[command(after_help = "Examples:
   keyward snapshot save /backup/eu-west-1.snapshot
   keyward snapshot save - | ssh vault 'cat > eu-west-1.snapshot'")]
-    Save(save::SaveArgs),
+    Save(snapshot_save::SaveArgs),
     /// Show what a snapshot contains and what decrypts it; needs no root. With --ca (KEYWARD_CA) or
     /// --recovery-key, also check its signature
     #[command(after_help = "Example:\n  keyward snapshot inspect /backup/eu-west-1.snapshot --ca \
@@ -90,7 +90,7 @@ async fn run_on_file(
     command: SnapshotFileCommand,
 ) -> Result<(), Failure> {
     match command {
-        SnapshotFileCommand::Save(args) => save::save(connect, format, args).await,
+        SnapshotFileCommand::Save(args) => snapshot_save::save(connect, format, args).await,
         SnapshotFileCommand::Inspect { file, recovery } => {
             inspect::inspect(connect, format, file, recovery.read(connect)?).await
         }

@@ -312,7 +312,7 @@ impl Roots {
         let entries = self.entries.lock();
         let usable =
             entries.iter().map(|it| &it.spec).filter(|it| !matches!(it, RootSpec::Shamir(_)));
-        usable.max_by_key(|it| keyward_state::RootKinds::strength(it.provider())).cloned()
+        usable.max_by_key(|it| keyward_model::root_kinds::strength(it.provider())).cloned()
     }
 
     /// Opens the node's roots. Creates the configured root at the first start. One open root is

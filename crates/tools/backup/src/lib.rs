@@ -45,9 +45,3 @@ const STORE_TIMEOUT_FACTOR: u64 = 3;
 pub fn open(connect: &ConnectArgs, location: &str, s3: &S3Options) -> Result<Store, Failure> {
     Store::open(location, s3, Duration::from_secs(STORE_TIMEOUT_FACTOR * connect.timeout))
 }
-
-/// Formats milliseconds since 1970 as RFC 3339.
-pub fn format_time(ms: i64) -> String {
-    let at = prost_types::Timestamp { seconds: ms.div_euclid(1000), nanos: 0 };
-    keyward_terminal::output::date(Some(&at))
-}

@@ -8,6 +8,7 @@ use keyward_backup_file::Header;
 use keyward_client::Client;
 use keyward_commands::certificates::{current_authority, keep_credentials_valid};
 use keyward_env::{Env, RealEnv};
+use keyward_terminal::output::format_time;
 use keyward_terminal::output::{self, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Exit, Failure, fields};
 
@@ -17,9 +18,7 @@ use crate::manifest::Manifest;
 use crate::record::{confirm, record};
 use crate::retention::Retention;
 use crate::store::{S3Options, Store};
-use crate::{
-    comparison, earlier, follow, format_time, layout, open, signed_heads, snapshots, trails,
-};
+use crate::{comparison, earlier, follow, layout, open, signed_heads, snapshots, trails};
 
 /// The options of `keyward backup run`.
 #[derive(Args)]

@@ -1,6 +1,7 @@
 //! The commands of `keyward cluster` that only call a Region. `keyward_host` adds those that open a node's files.
 
 pub mod ca_file;
+pub mod invite;
 
 use std::path::PathBuf;
 
@@ -17,6 +18,14 @@ use crate::upgrade::{UpgradeCommand, Versions, upgrade};
 
 #[derive(Subcommand)]
 pub enum MembersCommand {
+    /// Invite a new node: print a secret token that is valid once, for a short time
+    #[command(after_help = "Example:\n  keyward cluster invite | ssh kms-2 keyward cluster join \
+                            --address kms-2.example.com:7100")]
+    Invite {
+        /// How long the token is valid, in seconds (1 to 86400)
+        #[arg(long, default_value_t = 900)]
+        valid: u32,
+    },
     /// Show the nodes, their versions, their leases, their clocks and their roots
     #[command(after_help = "Examples:
   keyward cluster status
@@ -91,6 +100,7 @@ impl MembersCommand {
     pub async fn run(self, connect: &ConnectArgs, format: Format) -> Result<(), Failure> {
         let operator = || connect.operator();
         match self {
+            Self::Invite { valid } => invite::invite(&operator()?, format, valid).await?,
             Self::Upgrade(command) => upgrade(&operator()?, format, command).await?,
             Self::Status { check, voters } => {
                 let status = match check {

@@ -8,6 +8,7 @@
 //!   of commands.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
+//! * `invitation.rs`: the line that one command prints to invite a node, and another reads.
 //! * `log.rs` and `signals.rs` are for commands that keep running. `config_file.rs` has the options that name a
 //!   node's configuration.
 
@@ -22,6 +23,7 @@ mod failure;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+pub mod invitation;
 mod log;
 mod members;
 mod new_file;

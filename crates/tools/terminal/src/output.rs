@@ -154,6 +154,12 @@ pub fn date(at: Option<&prost_types::Timestamp>) -> String {
     .unwrap_or_default()
 }
 
+/// Formats milliseconds since 1970 as RFC 3339 in UTC.
+#[must_use]
+pub fn format_time(ms: i64) -> String {
+    date(Some(&prost_types::Timestamp { seconds: ms.div_euclid(1000), nanos: 0 }))
+}
+
 /// Prints the fields of one object, in order.
 pub fn print_fields(format: Format, fields: &Fields) {
     print_line(&format_fields(format, fields));

@@ -9,11 +9,12 @@ use keyward_backup::catalog::{Snapshot, StoreCatalog};
 use keyward_backup::layout::StoredSnapshot;
 use keyward_backup::parts::StoredPart;
 use keyward_backup::store::{HiddenScan, Store, file_failure};
-use keyward_backup::{format_time, layout, parts, snapshots};
+use keyward_backup::{layout, parts, snapshots};
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
 use keyward_snapshot::Header;
 use keyward_terminal::output::errln;
+use keyward_terminal::output::format_time;
 use keyward_terminal::{AtomicFile, Failure};
 
 use super::contents::nothing_in;

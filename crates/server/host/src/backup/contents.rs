@@ -9,7 +9,8 @@ use keyward_backup::catalog::{StoreCatalog, Trust};
 use keyward_backup::layout::Trails;
 use keyward_backup::manifest::Manifest;
 use keyward_backup::store::{Object, Store, file_failure};
-use keyward_backup::{format_time, layout, parts};
+use keyward_backup::{layout, parts};
+use keyward_terminal::output::format_time;
 use keyward_terminal::output::{Format, errln, outln, print_fields, print_json, print_rows};
 use keyward_terminal::{AtomicFile, Columns, ConnectArgs, Failure, Fields, Row, fields, row};
 

@@ -9,10 +9,11 @@ use keyward_backup::layout::{TrailName, newest_trail};
 use keyward_backup::manifest::{Manifest, TrailRecord};
 use keyward_backup::signed_heads::Witnesses;
 use keyward_backup::store::{Object, Store, file_failure, is_archived};
-use keyward_backup::{format_time, parts, snapshots};
+use keyward_backup::{parts, snapshots};
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_snapshot::{Header, Trailer};
 use keyward_terminal::output::errln;
+use keyward_terminal::output::format_time;
 use keyward_terminal::{Columns, ConnectArgs, Failure, Row, pem, row};
 
 use super::StoreArgs;

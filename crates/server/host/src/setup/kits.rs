@@ -1,15 +1,15 @@
 //! `keyward setup kits`.
 
-use keyward_commands::cluster::ca_file::AFTER_REMOVAL;
 use std::path::PathBuf;
 
 use clap::Args;
 use keyward_authority::{signing_request, signing_request_for};
 use keyward_client::Client;
 use keyward_commands::certificates::{current_authority, follow_authority};
+use keyward_commands::cluster::ca_file::AFTER_REMOVAL;
+use keyward_commands::cluster::invite::new_invitation;
 use keyward_commands::cluster_health::fetch_status;
 use keyward_input::{Input, Kind};
-use keyward_node::setup::invitation::new_invitation;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_list};
 use keyward_terminal::{ConnectArgs, Failure, pem, row};

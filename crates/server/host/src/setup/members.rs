@@ -4,7 +4,6 @@ use futures_util::future::join_all;
 use keyward_client::{Client, ClientConfig, host_and_port};
 use keyward_commands::cluster_health::fetch_status;
 use keyward_proto::v1;
-use keyward_state::RootKinds;
 use keyward_terminal::{ConnectArgs, Failure};
 use toml::{Table, Value};
 
@@ -80,7 +79,7 @@ pub async fn ask(
 }
 
 pub fn with_strongest_root(members: &[Member]) -> Option<&Member> {
-    members.iter().rev().max_by_key(|it| RootKinds::strength(it.provider()))
+    members.iter().rev().max_by_key(|it| keyward_model::root_kinds::strength(it.provider()))
 }
 
 /// Returns the settings on which all members agree against the description, and the names of those on which they differ.
@@ -140,7 +139,8 @@ pub fn today(
         let stays = match best.provider() == kind {
             true => members.iter().any(has_it),
             false => {
-                RootKinds::strength(kind) >= RootKinds::strength(best.provider())
+                keyward_model::root_kinds::strength(kind)
+                    >= keyward_model::root_kinds::strength(best.provider())
                     && is_admitted(kind)
             }
         };
@@ -151,10 +151,14 @@ pub fn today(
     }
     // Nodes of earlier releases report only the ids of their roots.
     let of_node = |node: &v1::NodeStatus| {
-        node.root_ids.iter().filter_map(|id| Some(RootKinds::strength(id.split_once(':')?.0))).min()
+        node.root_ids
+            .iter()
+            .filter_map(|id| Some(keyward_model::root_kinds::strength(id.split_once(':')?.0)))
+            .min()
     };
     let (needed, kind) = (status.nodes.iter().filter_map(of_node).max(), description.provider());
-    let is_weaker = members.is_empty() && needed.is_some_and(|it| it > RootKinds::strength(kind));
+    let is_weaker = members.is_empty()
+        && needed.is_some_and(|it| it > keyward_model::root_kinds::strength(kind));
     if is_weaker || !is_admitted(kind) {
         let why = if is_weaker {
             "the members have stronger ones"

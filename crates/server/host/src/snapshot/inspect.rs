@@ -6,18 +6,13 @@ use std::path::{Path, PathBuf};
 
 use keyward_env::{Env, RealEnv};
 use keyward_snapshot::{AuditPosition, Header, Reader, SnapshotError};
-use keyward_terminal::output::{Format, date, print_fields};
+use keyward_terminal::output::format_time;
+use keyward_terminal::output::{Format, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, Fields, fields, pem};
 use serde_json::{Value, json};
 
 use super::recovery::{TrustedKey, verify_signer};
 use super::restore_error::io_error;
-
-/// Formats a time as RFC 3339.
-pub fn format_time(ms: i64) -> String {
-    let seconds = ms.div_euclid(1000);
-    date(Some(&prost_types::Timestamp { seconds, nanos: 0 }))
-}
 
 /// Describes where each node's audit trail ended when the snapshot was taken.
 pub fn audit_ends(ends: &[AuditPosition]) -> Value {

@@ -1,66 +1,22 @@
-//! Invitations: `keyward cluster invite` prints one, and a new node reads it.
+//! Reads and checks the invitation that `keyward cluster invite` has printed.
 
 use std::io::IsTerminal;
 use std::path::Path;
 
-use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
-use keyward_input::{Input, Kind, TokenFormat};
+use keyward_input::{Input, Kind};
 use keyward_model::Region;
 use keyward_proto::v1;
 use keyward_state::RegionVersion;
-use keyward_terminal::output::{
-    Format, check_secret_output, date, errln, format_fields, print_secret,
-};
-use keyward_terminal::{Failure, fields};
+use keyward_terminal::Failure;
+use keyward_terminal::invitation::INVITATION;
 use prost::Message;
 
 use crate::config::Config;
 
-/// The prefix of every invitation: its type and version.
-const INVITATION: TokenFormat = TokenFormat { name: "invitation", prefix: "keyward-invite-1." };
-
-/// Creates an invitation and prints it.
-pub async fn invite(client: &Client, format: Format, seconds: u32) -> Result<(), Failure> {
-    check_secret_output()?;
-    let request = v1::InviteRequest { valid_seconds: Some(seconds) };
-    let invited = client.call(request).await?;
-    let (node, expires) = (invited.node_id, date(invited.expires.as_ref()));
-    let invitation = encode(&invited);
-    let if_lost = "the invitation is lost: run the command again for another one";
-    match format {
-        Format::Json => {
-            let fields = fields![Token = *invitation, NodeId = node, Expires = expires];
-            print_secret(&format_fields(format, &fields), if_lost)?;
-        }
-        // Only the invitation goes to standard output, so that it can be piped.
-        Format::Table => {
-            print_secret(&invitation, if_lost)?;
-            errln!(
-                "Node {node} can join once, until {expires}. Keep this line secret: whoever has it \
-                 can join. On the other machine:\n  keyward cluster join --address HOST:PORT      \
-                 (asks for the line)"
-            );
-        }
-    }
-    Ok(())
-}
-
-/// Creates an invitation, and returns it.
-pub async fn new_invitation(
-    client: &Client,
-    seconds: u32,
-) -> Result<zeroize::Zeroizing<String>, Failure> {
-    Ok(encode(&client.call(v1::InviteRequest { valid_seconds: Some(seconds) }).await?))
-}
-
 /// Fails if a node with this configuration could not use the invitation.
 pub fn check_invitation(config: &Config, text: &str) -> Result<(), Failure> {
     check(config, &decode(&Input::memory("the invitation", text.as_bytes(), Kind::TOKEN)?)?)
-}
-
-fn encode(invited: &v1::InviteResponse) -> zeroize::Zeroizing<String> {
-    INVITATION.encode(&zeroize::Zeroizing::new(invited.encode_to_vec()))
 }
 
 /// Reads an invitation from its token.
@@ -133,6 +89,8 @@ pub fn check(config: &Config, invited: &v1::InviteResponse) -> Result<(), Failur
 
 #[cfg(test)]
 mod tests {
+    use keyward_terminal::invitation::encode;
+
     use super::*;
 
     #[test]

@@ -4,18 +4,13 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyward_model::KmsError;
+use keyward_model::{KmsError, root_kinds};
 use serde::{Deserialize, Serialize};
 
 use super::rows::Root;
 use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::tables::meta_row;
-
-/// The kinds of root, each with its strength: a disk has the whole of a file root, and can have the passphrase
-/// too. The others need a device, a service or people.
-const KINDS: [(&str, u8); 6] =
-    [("file", 0), ("passphrase", 1), ("pkcs11", 2), ("tpm", 2), ("aws-kms", 2), ("shamir", 2)];
 
 /// The admitted kinds. Without any, all are.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,21 +30,8 @@ impl RootKinds {
     /// # Errors
     /// A name is that of no provider.
     pub fn new(names: &[String]) -> Result<Self, KmsError> {
-        let known = KINDS.map(|(name, _)| name);
-        match names.iter().find(|name| !known.contains(&name.as_str())) {
-            None => Ok(Self { names: names.iter().cloned().collect() }),
-            Some(name) => Err(KmsError::validation(format!(
-                "'{:.40}' is no kind of root: use {}",
-                name.escape_debug().to_string(),
-                known.join(", ")
-            ))),
-        }
-    }
-
-    /// Returns a number that is higher for a kind whose root a thief gets less easily.
-    #[must_use]
-    pub fn strength(provider: &str) -> u8 {
-        KINDS.iter().find(|(name, _)| *name == provider).map_or(0, |kind| kind.1)
+        root_kinds::check_names(names)?;
+        Ok(Self { names: names.iter().cloned().collect() })
     }
 
     /// Returns their names.
@@ -74,7 +56,7 @@ impl RootKinds {
 }
 
 fn strength(root: &Root) -> u8 {
-    RootKinds::strength(root.id.provider())
+    root_kinds::strength(root.id.provider())
 }
 
 impl ClusterPart {

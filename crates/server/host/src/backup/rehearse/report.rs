@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use keyward_backup::format_time;
 use keyward_proto::v1;
+use keyward_terminal::output::format_time;
 use keyward_terminal::output::{Format, errln, outln, print_fields, print_list};
 use keyward_terminal::{Columns, Failure, Row, fields, row};
 

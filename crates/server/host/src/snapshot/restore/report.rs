@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use keyward_authority::fingerprint;
 use keyward_env::{Env, RealEnv};
 use keyward_model::KeyId;
+use keyward_terminal::output::format_time;
 use keyward_terminal::output::{Format, errln, outln, print_fields};
 use keyward_terminal::{Fields, fields};
 use serde_json::{Value, json};
@@ -14,7 +15,6 @@ use super::plan::Plan;
 use super::verdict::Verdict;
 use super::warnings::warnings;
 use super::{RestoreArgs, StoreContents};
-use crate::snapshot::inspect::format_time;
 
 pub struct Report<'a> {
     pub format: Format,

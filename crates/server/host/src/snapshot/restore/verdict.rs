@@ -2,9 +2,10 @@
 
 use std::fmt;
 
+use keyward_terminal::output::format_time;
+
 use super::plan::Plan;
 use super::{RestoreArgs, StoreContents};
-use crate::snapshot::inspect::format_time;
 
 /// How much of the Region comes back. The times are those of the last change that the restore has.
 #[derive(Clone, Copy, PartialEq, Eq)]

@@ -2,14 +2,14 @@
 
 use std::collections::BTreeSet;
 
+use keyward_commands::recovery_key::HOW_TO_SET;
 use keyward_hsm::RootKind;
 use keyward_roots::RootSpec;
 use keyward_state::{LossCause, State, TOMBSTONE_KEPT_DAYS};
+use keyward_terminal::output::format_time;
 
 use super::plan::Plan;
 use super::{RestoreArgs, StoreContents};
-use crate::recovery_key::HOW_TO_SET;
-use crate::snapshot::inspect::format_time;
 
 /// Returns the warnings. The losses of keys come last, where a terminal shows them.
 pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) -> Vec<String> {

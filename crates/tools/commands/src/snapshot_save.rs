@@ -5,16 +5,14 @@ use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
+use keyward_backup_file::{Header, Reader, SnapshotError};
 use keyward_client::{CallError, Retry};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
-use keyward_snapshot::{Header, Reader, SnapshotError};
-use keyward_terminal::output::{self, Format, errln, print_fields};
+use keyward_terminal::output::{self, Format, errln, format_time, print_fields};
 use keyward_terminal::{AtomicFile, ConnectArgs, Failure, fields, progress};
 use tonic::Streaming;
 
-use super::inspect::format_time;
-use super::restore_error::io_error;
 use crate::recovery_key::HOW_TO_SET;
 
 #[derive(Args, Clone, Debug)]
@@ -111,7 +109,11 @@ async fn write_to_stdout(mut stream: SnapshotStream) -> Result<(), Failure> {
 fn open(path: &Path) -> Result<AtomicFile, Failure> {
     let hint = "choose a file in a directory that exists and is writable; nothing was saved";
     let opened = AtomicFile::with_mode(path, 0o600);
-    opened.map_err(io_error("write", path)).map_err(|error| Failure::from(error).next(hint))
+    opened.map_err(io_error("write", path)).map_err(|failure| failure.next(hint))
+}
+
+fn io_error(what: &str, path: &Path) -> impl FnOnce(std::io::Error) -> Failure {
+    move |why| Failure::new(format!("cannot {what} {}: {why}", path.display()))
 }
 
 /// Writes the snapshot to a file and syncs the file. Then reads the file back, and fails unless it
