@@ -221,7 +221,7 @@ advisories: ## Check: Check the dependencies for known vulnerabilities (needs th
 bench: setup-release setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	python3 -B benches/figures.py $(ONLY)
 
-bench-quick: setup-release ## Measure: Compare the cost of calls with an echo server, in under two minutes; fails if a target is missed
+bench-quick: setup-release ## Measure: Compare the cost of calls with an echo server, in under two minutes; fails on a regression
 	python3 -B benches/figures.py --check quick
 
 # Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed.
