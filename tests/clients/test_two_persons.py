@@ -229,10 +229,14 @@ def test_removing_an_authority_does_not_lock_out_another_operator(first, rule):
     rule()
     outsider = certify(first, authority, f"{IAM}:user/{name}")
     approved(first, outsider, f"authority remove {fingerprint.upper()}")
-    # The call is rejected at once, and a moment later the handshake is. The client of TLS 1.3 is already writing by
-    # then, so it can see the closed connection before the alert.
-    refusals = "(no longer trusted|rejected the certificate|may not accept the certificate)"
-    find(refusals, outsider.fails("cluster status", status=None))
+
+    def stated_cause():
+        # With TLS 1.3, a client can see the closed connection before the alert. That call fails too, but proves nothing.
+        error = outsider.fails("cluster status", status=None)
+        return None if "the server closed the connection" in error else error
+
+    # The call is rejected at once, and a moment later the handshake is.
+    find("(no longer trusted|rejected the certificate)", wait_until(stated_cause))
 
 
 def test_an_authority_that_is_added_again_counts_as_the_operator_who_added_it(first, rule):
