@@ -104,6 +104,24 @@ pub enum Export<'a> {
         /// Names both Regions and the occasion. The recipient must know it.
         info: &'a [u8],
     },
+    /// Many materials in one message, for a linked Region with a replica of each key.
+    Batch {
+        /// The recipient.
+        region: &'a Region,
+        /// The materials, each with its token.
+        materials: &'a [(BatchEntry, SealedToken)],
+    },
+}
+
+/// Names one material of a batch.
+#[derive(Clone, Debug)]
+pub struct BatchEntry {
+    /// The key.
+    pub key: KeyId,
+    /// The material.
+    pub material: KeyMaterialId,
+    /// As in [`Export::ToRegion`].
+    pub info: Vec<u8>,
 }
 
 /// What Regions send to each other.
@@ -127,6 +145,18 @@ pub struct Import<'a> {
     pub what: Transferred<'a>,
     /// As in [`Export::ToRegion`].
     pub info: &'a [u8],
+    /// The result of the export.
+    pub message: &'a [u8],
+}
+
+/// A batch that another Region has exported.
+pub struct BatchImport<'a> {
+    /// This Region's private transfer key.
+    pub own_key: &'a SealedToken,
+    /// The public one of the other Region.
+    pub sender: &'a [u8],
+    /// What the message must contain, in this order.
+    pub entries: &'a [BatchEntry],
     /// The result of the export.
     pub message: &'a [u8],
 }

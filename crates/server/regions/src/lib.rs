@@ -33,9 +33,9 @@ pub use forward::{FORWARDED_BYTES_MAX, ForwardedRequest, ForwardedResponse, Secr
 pub use link::{Link, LinkStatus, Links};
 pub use messages::{
     FeedPage, MaterialContext, PullRequest, RegionRequest, RegionResponse, SealedMaterial,
-    SealedSecret, decode, encode,
+    SealedSecret, WantedMaterials, decode, encode,
 };
 pub use pull::{
-    LocalRegion, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX, RegionTransport,
+    KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX, RegionTransport,
     SIGNING_KEYS_PER_REQUEST, pull, serve_pull,
 };

@@ -57,6 +57,23 @@ pub enum RegionRequest {
         #[serde(with = "codec::Requires::<10>")]
         public_key: Vec<u8>,
     },
+    /// Requests the materials of many keys, sealed together for the requesting Region.
+    MaterialBatch {
+        /// The keys and their materials.
+        #[serde(with = "codec::Requires::<18>")]
+        wanted: Vec<WantedMaterials>,
+    },
+}
+
+/// Materials of one key that a Region lacks.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct WantedMaterials {
+    /// The key.
+    pub key: KeyId,
+    /// The materials.
+    pub materials: Vec<KeyMaterialId>,
+    /// The version of the key's shared properties that names these materials.
+    pub version: Version,
 }
 
 /// Requests the changes after a position in the feed.
@@ -96,6 +113,14 @@ pub enum RegionResponse {
     AccessKeySecrets(Vec<SealedSecret>),
     /// The response to a forwarded request.
     Forwarded(ForwardedResponse),
+    /// The materials of many keys.
+    MaterialBatch {
+        /// The requested keys that the message lacks. A request for one of them alone tells why.
+        #[serde(with = "codec::Requires::<18>")]
+        omitted: BTreeSet<KeyId>,
+        /// The materials of the others in the order of the request, sealed for the HSM of the requesting Region.
+        message: Vec<u8>,
+    },
 }
 
 /// A page of a Region's feed.
@@ -309,6 +334,10 @@ mod tests {
             encode(&RegionRequest::Announce { ca_certificate: vec![1; 300] }),
             encode(&RegionResponse::Page(page)),
             encode(&RegionResponse::Materials(vec![sealed])),
+            encode(&RegionResponse::MaterialBatch {
+                omitted: [KeyId::from_parts(true, [4; 16])].into(),
+                message: vec![2; 100],
+            }),
             encode(&RegionResponse::Rejected("no".to_owned())),
         ];
         fuzz::fuzz(&samples, |bytes| {

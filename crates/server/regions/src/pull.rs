@@ -23,7 +23,7 @@ use keyward_state::{
 use crate::exchange::exchange;
 use crate::link::Links;
 use crate::messages::{
-    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret,
+    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret, WantedMaterials,
 };
 use known_bugs::{sabotage_received_principals, sabotage_received_views};
 use secrets::RenewalPass;
@@ -42,8 +42,10 @@ const RETRY_DELAY: Duration = Duration::from_millis(50);
 const RETRY_DELAY_MAX: Duration = Duration::from_secs(1);
 /// How often [`Puller::wait_for_delay`] checks whether the link still exists.
 const DELAY_POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The most key materials in one request.
+/// The most materials in a request for one key.
 pub const MATERIALS_PER_REQUEST: usize = 64;
+/// The most materials in a request for many keys. A page of new keys fits.
+pub const MATERIALS_PER_BATCH: usize = PAGE_CHANGES_MAX as usize;
 /// The longest reason of a rejection that is shown, in characters.
 pub(crate) const REASON_CHARS_MAX: usize = 500;
 /// How long this Region sends its pulls to one node of the other Region. Then it turns to the next
@@ -51,6 +53,9 @@ pub(crate) const REASON_CHARS_MAX: usize = 500;
 const ENDPOINT_TERM: Duration = Duration::from_secs(30);
 /// How long the other Region may take to accept an announced authority.
 const ANNOUNCE_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// Materials of one key, sealed by this Region's HSM.
+pub type KeyTokens = Vec<(KeyMaterialId, SealedToken)>;
 
 /// Carries messages to the nodes of other Regions.
 pub trait RegionTransport: Send + Sync + 'static {
@@ -114,9 +119,17 @@ pub trait LocalRegion: Send + Sync + 'static {
         &'a self,
         peer: &'a PeerRegion,
         page: &'a FeedPage,
-        view: &'a KeyView,
+        wanted: &'a WantedMaterials,
         sealed: Vec<SealedMaterial>,
-    ) -> BoxFuture<'a, Result<Vec<(KeyMaterialId, SealedToken)>, KmsError>>;
+    ) -> BoxFuture<'a, Result<KeyTokens, KmsError>>;
+    /// Imports a batch that must have exactly the `wanted` materials. Returns the tokens of each key.
+    fn import_batch<'a>(
+        &'a self,
+        peer: &'a PeerRegion,
+        page: &'a FeedPage,
+        wanted: &'a [WantedMaterials],
+        message: Vec<u8>,
+    ) -> BoxFuture<'a, Result<Vec<KeyTokens>, KmsError>>;
     /// Returns the services whose signatures this Region verifies, by their names in credential
     /// scopes.
     fn signing_services(&self, state: &State) -> BTreeSet<String>;

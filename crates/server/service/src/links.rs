@@ -7,6 +7,7 @@ mod former_authorities;
 pub(crate) mod forwarding;
 mod identity_events;
 mod local;
+mod materials;
 pub(crate) mod operator;
 pub(crate) mod peer_requests;
 pub(crate) mod replicas;

@@ -402,6 +402,7 @@ impl Hsm {
             Export::ToRegion { region, what, token, info } => {
                 self.seal_for_region(state, region, what, token, info)
             }
+            Export::Batch { region, materials } => self.seal_batch(state, region, materials),
         }
     }
 
@@ -412,5 +413,14 @@ impl Hsm {
         import: &Import<'_>,
     ) -> Result<SealedToken, HsmError> {
         self.open_from_region(domain, import)
+    }
+
+    /// Like [`Self::import`], for a batch. Returns a token for each entry, or fails as a whole.
+    pub fn import_batch(
+        &self,
+        domain: DomainKeyId,
+        import: &crate::BatchImport<'_>,
+    ) -> Result<Vec<SealedToken>, HsmError> {
+        self.open_batch(domain, import)
     }
 }

@@ -5,7 +5,7 @@ use keyward_sealed::Admissions;
 
 use super::*;
 use crate::handles::SIGNING_KEY_BYTES;
-use crate::requests::{CallerSecret, Import, Purpose, Transferred};
+use crate::requests::{BatchEntry, BatchImport, CallerSecret, Import, Purpose, Transferred};
 
 impl Hsm {
     pub(super) fn seal_for_region(
@@ -52,16 +52,8 @@ impl Hsm {
         let seal = |kind| self.seal_secret(domain, Purpose::Caller(kind), &opened);
         match import.what {
             Transferred::Material(key, material) => {
-                let plain = match opened.len() {
-                    BACKING_KEY_BYTES => self.symmetric_material(&opened)?,
-                    bytes if (BACKING_KEY_BYTES..=MATERIAL_BYTES_MAX).contains(&bytes) => {
-                        PlainMaterial::decode(SecretVec::new(opened.to_vec()))?
-                    }
-                    _ => return Err(HsmError::WrongMaterial(material)),
-                };
-                let (id, token) = self.seal_plain(domain, key, &plain)?;
-                (id == material).then_some(token).ok_or(HsmError::WrongMaterial(material))
-            }
+ self.seal_received(domain, key, material, &opened)
+}
             Transferred::AccessKey if (1..=SLOT_BYTES).contains(&opened.len()) => {
                 seal(CallerSecret::AccessKey)
             }
@@ -74,6 +66,57 @@ impl Hsm {
                 Err(HsmError::TransferDecryptionFailed)
             }
         }
+    }
+
+    pub(super) fn seal_batch(
+        &self,
+        state: &dyn Admissions,
+        region: &Region,
+        materials: &[(BatchEntry, SealedToken)],
+    ) -> Result<Vec<u8>, HsmError> {
+        let link = state.link(region).ok_or(HsmError::NotAdmitted)?;
+        if !materials.iter().all(|(entry, _)| state.has_replica(region, entry.key)) {
+            return Err(HsmError::NotAdmitted);
+        }
+        let own = self.open_secret(link.own_key, transfer::KEY_LABEL)?;
+        transfer::seal_batch(&*self.entropy, own.expose(), link.public_key, |batch| {
+            materials.iter().try_for_each(|(entry, token)| {
+                batch.add(&entry.info, self.open_token(entry.key, entry.material, token)?.encoded())
+            })
+        })
+    }
+
+    pub(super) fn open_batch(
+        &self,
+        domain: DomainKeyId,
+        import: &BatchImport<'_>,
+    ) -> Result<Vec<SealedToken>, HsmError> {
+        let own = self.open_secret(import.own_key, transfer::KEY_LABEL)?;
+        transfer::open_batch(own.expose(), import.sender, import.message, |batch| {
+            let open = |entry: &BatchEntry| {
+                self.seal_received(domain, entry.key, entry.material, &batch.take(&entry.info)?)
+            };
+            import.entries.iter().map(open).collect()
+        })
+    }
+
+    /// Seals what another Region has sent, if it is the material with this id.
+    fn seal_received(
+        &self,
+        domain: DomainKeyId,
+        key: KeyId,
+        material: KeyMaterialId,
+        opened: &[u8],
+    ) -> Result<SealedToken, HsmError> {
+        let plain = match opened.len() {
+            BACKING_KEY_BYTES => self.symmetric_material(opened)?,
+            bytes if (BACKING_KEY_BYTES..=MATERIAL_BYTES_MAX).contains(&bytes) => {
+                PlainMaterial::decode(SecretVec::new(opened.to_vec()))?
+            }
+            _ => return Err(HsmError::WrongMaterial(material)),
+        };
+        let (id, token) = self.seal_plain(domain, key, &plain)?;
+        (id == material).then_some(token).ok_or(HsmError::WrongMaterial(material))
     }
 }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyward_hsm::{
-    CallerSecret, Export, HsmError, Import, Purpose, RegionKey, SealedToken, Transferred,
+    BatchEntry, BatchImport, CallerSecret, Export, HsmError, Import, Purpose, RegionKey, Sealed, SealedToken, Transferred,
 };
 use keyward_model::{KeyId, Region};
 use keyward_sealed::{Admissions, AdmittedLink};
@@ -64,6 +64,34 @@ fn only_an_admitted_recipient_gets_an_export() {
     ] {
         assert!(matches!(refused, Err(HsmError::NotAdmitted)));
     }
+}
+
+#[test]
+fn a_batch_has_only_replicated_keys_and_opens_only_as_their_materials() {
+    let ((here, domain), (there, other_domain)) = (hsm_with_domain(1), hsm_with_domain(2));
+    let (sender, private) = here.generate_region_key(domain, RegionKey::Transfer).unwrap();
+    let (public, own_key) = there.generate_region_key(other_domain, RegionKey::Transfer).unwrap();
+    let state = OneLink(private, public);
+    let materials = [1, 1, 2].map(key_id).map(|key| {
+        let (material, token) = here.generate_backing_key(domain, key).unwrap();
+        (BatchEntry { key, material, info: Vec::new() }, token)
+    });
+    let export = |region: &str, materials| {
+        here.export(&state, Export::Batch { region: &region.parse().unwrap(), materials })
+    };
+    assert!(matches!(export("us-east-1", &materials[..]), Err(HsmError::NotAdmitted)));
+    assert!(matches!(export("eu-west-1", &materials[..2]), Err(HsmError::NotAdmitted)));
+
+    let message = &export("us-east-1", &materials[..2]).unwrap();
+    let import = |order: [usize; 2]| {
+        let entries = &order.map(|at| materials[at].0.clone());
+        let import = BatchImport { own_key: &own_key, sender: &sender, entries, message };
+        there.import_batch(other_domain, &import)
+    };
+    for (token, (entry, _)) in import([0, 1]).unwrap().iter().zip(&materials) {
+        there.check(Sealed::Material(entry.key, entry.material), token).unwrap();
+    }
+    assert!(matches!(import([1, 0]), Err(HsmError::WrongMaterial(_))));
 }
 
 #[test]

@@ -5,19 +5,26 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use keyward_model::{KeyId, KeyMaterialId};
-use keyward_state::{KeyView, PeerRegion, SealedToken, State, codec};
+use keyward_state::{KeyView, PeerRegion, RegionVersion, State, codec};
 
-use super::{LocalRegion, MATERIALS_PER_REQUEST, PullError, Puller, RESPONSE_TIMEOUT, unexpected};
-use crate::messages::{FeedPage, RegionRequest, RegionResponse, decode};
+use super::{
+    KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PullError, Puller,
+    RESPONSE_TIMEOUT, unexpected,
+};
+use crate::exchange::exchange;
+use crate::messages::{FeedPage, RegionRequest, RegionResponse, WantedMaterials, decode};
 
-/// The most materials that are requested at the same time.
+/// The most materials that are requested at the same time from a Region that serves no batches.
 const IN_FLIGHT_MAX: usize = 128;
 
-type Tokens = Vec<(KeyMaterialId, SealedToken)>;
-
-fn request_for(view: &KeyView, materials: &[KeyMaterialId]) -> Option<RegionRequest> {
+fn wanted_of(view: &KeyView, materials: Vec<KeyMaterialId>) -> Option<WantedMaterials> {
     let version = view.shared.as_ref()?.version.clone();
-    Some(RegionRequest::Materials { key: view.key, materials: materials.to_vec(), version })
+    Some(WantedMaterials { key: view.key, materials, version })
+}
+
+fn request_for(wanted: &WantedMaterials) -> RegionRequest {
+    let WantedMaterials { key, materials, version } = wanted.clone();
+    RegionRequest::Materials { key, materials, version }
 }
 
 impl<L: LocalRegion> Puller<L> {
@@ -29,24 +36,30 @@ impl<L: LocalRegion> Puller<L> {
         peer: &Arc<PeerRegion>,
         page: &FeedPage,
         views: &[KeyView],
-    ) -> BTreeMap<KeyId, Tokens> {
-        let wanted =
-            views.iter().map(|view| (view, state.materials_to_request(&peer.region, view)));
-        let wanted: Vec<_> =
-            wanted.filter(|(_, ids)| (1..=MATERIALS_PER_REQUEST).contains(&ids.len())).collect();
+    ) -> BTreeMap<KeyId, KeyTokens> {
+        let wanted: Vec<_> = views
+            .iter()
+            .filter_map(|view| wanted_of(view, state.materials_to_request(&peer.region, view)))
+            .filter(|one| (1..=MATERIALS_PER_REQUEST).contains(&one.materials.len()))
+            .collect();
+        let has_batches = peer.version >= RegionVersion::MATERIAL_BATCHES;
+        let limit = if has_batches { MATERIALS_PER_BATCH } else { IN_FLIGHT_MAX };
         let (mut fetched, mut rest) = (BTreeMap::new(), &wanted[..]);
         while rest.len() > 1 {
             let mut materials = 0;
-            let fitting = rest.iter().take_while(|(_, ids)| {
-                materials += ids.len();
-                materials <= IN_FLIGHT_MAX
+            let fitting = rest.iter().take_while(|one| {
+                materials += one.materials.len();
+                materials <= limit
             });
             let round;
             (round, rest) = rest.split_at(fitting.count());
-            let calls: Vec<_> =
-                round.iter().map(|(view, ids)| self.try_fetch(peer, page, view, ids)).collect();
             let before = fetched.len();
-            fetched.extend(join_all(calls).await.into_iter().flatten());
+            if has_batches {
+                fetched.extend(self.try_fetch_batch(peer, page, round).await.into_iter().flatten());
+            } else {
+                let calls: Vec<_> = round.iter().map(|it| self.try_fetch(peer, page, it)).collect();
+                fetched.extend(join_all(calls).await.into_iter().flatten());
+            }
             if fetched.len() == before {
                 break;
             }
@@ -54,24 +67,34 @@ impl<L: LocalRegion> Puller<L> {
         fetched
     }
 
+    async fn try_fetch_batch(
+        &self,
+        peer: &Arc<PeerRegion>,
+        page: &FeedPage,
+        wanted: &[WantedMaterials],
+    ) -> Option<Vec<(KeyId, KeyTokens)>> {
+        let (transport, endpoint) = (&*self.transport, peer.endpoints.get(self.endpoint)?);
+        let request = RegionRequest::MaterialBatch { wanted: wanted.to_vec() };
+        let sent = exchange(transport, peer, endpoint, peer.version, &request, RESPONSE_TIMEOUT);
+        let (RegionResponse::MaterialBatch { omitted, message }, _) = sent.await.ok()? else {
+            return None;
+        };
+        let sent: Vec<_> = wanted.iter().filter(|it| !omitted.contains(&it.key)).cloned().collect();
+        let tokens = self.local.import_batch(peer, page, &sent, message).await.ok()?;
+        Some(sent.iter().map(|one| one.key).zip(tokens).collect())
+    }
+
     async fn try_fetch(
         &self,
         peer: &Arc<PeerRegion>,
         page: &FeedPage,
-        view: &KeyView,
-        materials: &[KeyMaterialId],
-    ) -> Option<(KeyId, Tokens)> {
+        wanted: &WantedMaterials,
+    ) -> Option<(KeyId, KeyTokens)> {
         let endpoint = peer.endpoints.get(self.endpoint)?.clone();
-        let body = codec::encode_for(peer.version, &request_for(view, materials)?)?;
-        let bytes = self
-            .transport
-            .forward(Arc::clone(peer), endpoint, body, RESPONSE_TIMEOUT)
-            .await
-            .ok()?;
-        Some((
-            view.key,
-            self.import(peer, (page, view), materials, decode(&bytes).ok()?).await.ok()?,
-        ))
+        let body = codec::encode_for(peer.version, &request_for(wanted))?;
+        let sent = self.transport.forward(Arc::clone(peer), endpoint, body, RESPONSE_TIMEOUT);
+        let response = decode(&sent.await.ok()?).ok()?;
+        Some((wanted.key, self.import(peer, page, wanted, response).await.ok()?))
     }
 
     /// Fetches the materials of a key that this Region lacks, from any node, and imports them.
@@ -81,14 +104,14 @@ impl<L: LocalRegion> Puller<L> {
         peer: &Arc<PeerRegion>,
         page: &FeedPage,
         view: &KeyView,
-    ) -> Result<Tokens, PullError> {
+    ) -> Result<KeyTokens, PullError> {
         let mut tokens = Vec::new();
         for materials in
             state.materials_to_request(&peer.region, view).chunks(MATERIALS_PER_REQUEST)
         {
-            let Some(request) = request_for(view, materials) else { break };
-            let response = self.call(peer, &request, RESPONSE_TIMEOUT).await?;
-            tokens.extend(self.import(peer, (page, view), materials, response).await?);
+            let Some(wanted) = wanted_of(view, materials.to_vec()) else { break };
+            let response = self.call(peer, &request_for(&wanted), RESPONSE_TIMEOUT).await?;
+            tokens.extend(self.import(peer, page, &wanted, response).await?);
         }
         Ok(tokens)
     }
@@ -96,15 +119,15 @@ impl<L: LocalRegion> Puller<L> {
     async fn import(
         &self,
         peer: &PeerRegion,
-        (page, view): (&FeedPage, &KeyView),
-        materials: &[KeyMaterialId],
+        page: &FeedPage,
+        wanted: &WantedMaterials,
         response: RegionResponse,
-    ) -> Result<Tokens, PullError> {
+    ) -> Result<KeyTokens, PullError> {
         let RegionResponse::Materials(mut sealed) = response else { return Err(unexpected()) };
-        sealed.retain(|one| materials.contains(&one.material));
+        sealed.retain(|one| wanted.materials.contains(&one.material));
         sealed.sort_by_key(|one| one.material);
         sealed.dedup_by_key(|one| one.material);
-        let import = self.local.import_materials(peer, page, view, sealed);
+        let import = self.local.import_materials(peer, page, wanted, sealed);
         // Material that does not open, as before a new peer bundle, must not delay other changes.
         import.await.map_err(|error| PullError::Rejected(error.to_string()))
     }

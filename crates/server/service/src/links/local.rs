@@ -6,13 +6,12 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_authority::signing_request;
-use keyward_env::sabotage::{Bug, on};
-use keyward_hsm::{HsmError, Import, Transferred};
-use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Region};
+use keyward_hsm::HsmError;
+use keyward_model::{ErrorCode, KeyId, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_raft::NodeEnv;
 use keyward_regions::{
-    FeedPage, Links, LocalRegion, MaterialContext, RegionTransport, SealedMaterial, SealedSecret,
+    FeedPage, KeyTokens, Links, LocalRegion, RegionTransport, SealedMaterial, SealedSecret, WantedMaterials,
 };
 use keyward_state::{
     AccessKeyView, Command, KeyView, MultiRegionKey, PeerRegion, RegionVersion, SealedToken,
@@ -120,45 +119,20 @@ impl<E: NodeEnv> LocalRegion for RegionLinks<E> {
         &'a self,
         peer: &'a PeerRegion,
         page: &'a FeedPage,
-        view: &'a KeyView,
+        wanted: &'a WantedMaterials,
         sealed: Vec<SealedMaterial>,
-    ) -> BoxFuture<'a, Result<Vec<(KeyMaterialId, SealedToken)>, KmsError>> {
-        Box::pin(async move {
-            let state = self.host.node.state();
-            let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-            let Some(shared) = &view.shared else { return Ok(Vec::new()) };
-            let own = self.own_region_key(&state).await?;
-            let domain = self.host.active_domain_key(&state).await?;
-            let mut tokens = Vec::with_capacity(sealed.len());
-            for SealedMaterial { material, message } in sealed {
-                let context = MaterialContext {
-                    source: &peer.region,
-                    history: page.history,
-                    target: &facts.region,
-                    target_id: facts.region_id,
-                    key: view.key,
-                    material,
-                    version: &shared.version,
-                };
-                let (own, from, key, context) =
-                    (own.clone(), peer.public_key.clone(), view.key, context.bytes());
-                let token = self.transfer(&peer.region, move |hsm| {
-                    let (what, message) = (Transferred::Material(key, material), &message);
-                    hsm.import(
-                        domain,
-                        &Import { own_key: &own, sender: &from, what, info: &context, message },
-                    )
-                });
-                let token = token.await.map_err(|e| transfer_error(peer, &e))?;
-                tokens.push((material, token));
-            }
-            if on(Bug::TokensMixedUp)
-                && let [(_, first), .., (_, last)] = &mut tokens[..]
-            {
-                std::mem::swap(first, last);
-            }
-            Ok(tokens)
-        })
+    ) -> BoxFuture<'a, Result<KeyTokens, KmsError>> {
+        Box::pin(self.open_materials(peer, page, wanted, sealed))
+    }
+
+    fn import_batch<'a>(
+        &'a self,
+        peer: &'a PeerRegion,
+        page: &'a FeedPage,
+        wanted: &'a [WantedMaterials],
+        message: Vec<u8>,
+    ) -> BoxFuture<'a, Result<Vec<KeyTokens>, KmsError>> {
+        Box::pin(self.open_batch(peer, page, wanted, message))
     }
 
     fn signing_services(&self, state: &State) -> std::collections::BTreeSet<String> {

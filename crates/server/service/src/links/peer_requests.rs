@@ -2,20 +2,17 @@
 
 use std::sync::Arc;
 
-use keyward_audit::Value;
-use keyward_hsm::{Export, Transferred};
-use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, PeerAction, PeerRole, Region};
+use keyward_model::{ErrorCode, KmsError, PeerAction, PeerRole, Region};
 use keyward_raft::BoxFuture;
 use keyward_raft::NodeEnv;
 use keyward_regions::{
-    LocalRegion, MATERIALS_PER_REQUEST, MaterialContext, RegionRequest, RegionResponse,
-    SealedMaterial, decode, encode, serve_pull,
+    LocalRegion, RegionRequest, RegionResponse, WantedMaterials, decode, encode, serve_pull,
 };
-use keyward_state::{MultiRegionKey, PeerRegion, SealedToken, State, codec};
+use keyward_state::{PeerRegion, SealedToken, State, codec};
 use zeroize::Zeroizing;
 
 use super::RegionLinks;
-use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
+use crate::errors::{internal_error, invalid_state};
 use crate::host::STEP_TIMEOUT;
 
 impl<E: NodeEnv> RegionLinks<E> {
@@ -67,7 +64,7 @@ impl<E: NodeEnv> RegionLinks<E> {
                 RegionRequest::Pull(_)
                 | RegionRequest::Announce { .. }
                 | RegionRequest::HasBundle { .. } => PeerAction::ReadFeed,
-                RegionRequest::Materials { .. } => PeerAction::FetchKeyMaterial,
+                RegionRequest::Materials { .. } | RegionRequest::MaterialBatch { .. } => PeerAction::FetchKeyMaterial,
                 RegionRequest::AccessKeySecrets(_) | RegionRequest::SigningKeys { .. } => {
                     PeerAction::FetchAccessKeySecrets
                 }
@@ -79,14 +76,11 @@ impl<E: NodeEnv> RegionLinks<E> {
             let mut response = match request {
                 RegionRequest::Pull(request) => serve_pull(&*this, &from, &request).await,
                 RegionRequest::Materials { key, materials, version } => {
-                    match this.export(&state, &peer, key, &materials, &version).await {
-                        // The lease may have expired while the material was being sealed.
-                        Ok(_) if !this.host.node.still_serving() => {
-                            RegionResponse::Rejected("this node lost its lease; try another".into())
-                        }
-                        Ok(sealed) => RegionResponse::Materials(sealed),
-                        Err(error) => RegionResponse::Rejected(error.to_string()),
-                    }
+                    let wanted = WantedMaterials { key, materials, version };
+                    this.if_still_serving(this.export(&state, &peer, &wanted).await)
+                }
+                RegionRequest::MaterialBatch { wanted } => {
+                    this.if_still_serving(this.export_batch(&state, &peer, &wanted).await)
                 }
                 RegionRequest::AccessKeySecrets(ids) => {
                     this.serve_secrets(&state, &peer, &ids, None).await
@@ -124,6 +118,17 @@ impl<E: NodeEnv> RegionLinks<E> {
         })
     }
 
+    /// The lease may have expired while the material was being sealed.
+    fn if_still_serving(&self, exported: Result<RegionResponse, KmsError>) -> RegionResponse {
+        match exported {
+            Ok(_) if !self.host.node.still_serving() => {
+                RegionResponse::Rejected("this node lost its lease; try another".into())
+            }
+            Ok(response) => response,
+            Err(error) => RegionResponse::Rejected(error.to_string()),
+        }
+    }
+
     /// Returns whether a node of `peer` answers that it has a peer bundle with this public key.
     pub(crate) async fn has_bundle(&self, peer: &Arc<PeerRegion>, public_key: &[u8]) -> bool {
         let Some(transport) = self.transport.get() else { return false };
@@ -154,87 +159,6 @@ impl<E: NodeEnv> RegionLinks<E> {
             Ok(sealed) => RegionResponse::AccessKeySecrets(sealed),
             Err(error) => RegionResponse::Rejected(error.to_string()),
         }
-    }
-
-    /// Seals key materials to a Region that has a replica of the key, or will have one.
-    async fn export(
-        &self,
-        state: &Arc<State>,
-        peer: &PeerRegion,
-        key: KeyId,
-        materials: &[KeyMaterialId],
-        version: &keyward_state::Version,
-    ) -> Result<Vec<SealedMaterial>, KmsError> {
-        if materials.len() > MATERIALS_PER_REQUEST {
-            return Err(KmsError::validation(format!(
-                "{} key materials were requested: at most {MATERIALS_PER_REQUEST} are allowed",
-                materials.len()
-            )));
-        }
-        let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let related = |row: &Arc<MultiRegionKey>| {
-            row.replication.as_ref().is_some_and(|here| here.related.contains_key(&peer.region))
-        };
-        if !state.multi_region(&key).is_some_and(related) {
-            return Err(KmsError::new(
-                ErrorCode::AccessDeniedException,
-                format!("{} has no replica of {key}", peer.region),
-            ));
-        }
-        if state.key(&key).is_some_and(|key| key.key_type.origin.stays_in_region()) {
-            return Err(KmsError::new(
-                ErrorCode::AccessDeniedException,
-                format!("the material of {key} was imported, and never leaves this Region"),
-            ));
-        }
-        self.own_region_key(state).await?;
-        let mut sealed = Vec::with_capacity(materials.len());
-        for material in materials {
-            let token = self.host.node.token(*material).await;
-            let token = token.map_err(|e| internal_error("failed to read a sealed token", &e))?;
-            let token = token.map(SealedToken::from_bytes).ok_or_else(|| {
-                KmsError::new(
-                    ErrorCode::NotFoundException,
-                    format!("material {material} of {key} does not exist any more"),
-                )
-            })?;
-            let domain_key = token
-                .domain_key_id()
-                .ok_or_else(|| internal_error("a sealed token is damaged", material))?;
-            self.host.open_domain_key(state, domain_key).await?;
-            let context = MaterialContext {
-                source: &facts.region,
-                history: state.history_id(),
-                target: &peer.region,
-                target_id: peer.region_id,
-                key,
-                material: *material,
-                version,
-            };
-            let (state, region, info) = (Arc::clone(state), peer.region.clone(), context.bytes());
-            let what = Transferred::Material(key, *material);
-            let message = self.transfer(&peer.region, move |hsm| {
-                hsm.export(
-                    &*state,
-                    Export::ToRegion { region: &region, what, token: &token, info: &info },
-                )
-            });
-            let message = message.await.map_err(|e| hsm_error(&e))?;
-            sealed.push(SealedMaterial { material: *material, message });
-        }
-        let ids: Vec<String> = materials.iter().map(ToString::to_string).collect();
-        let details = [
-            ("destinationRegion", Value::Str(peer.region.as_str())),
-            ("keyMaterialIds", Value::StrList(&ids)),
-        ];
-        let arn =
-            state.key(&key).map(|key| keyward_model::key_arn(&facts.region, key.account, key.id));
-        let arn = arn.unwrap_or_else(|| key.to_string());
-        self.host
-            .audit
-            .required_event(self.host.env(), "ExportKeyMaterial", &arn, &details)
-            .await?;
-        Ok(sealed)
     }
 
     /// Returns the sealed private key with which this Region opens key material of other Regions.

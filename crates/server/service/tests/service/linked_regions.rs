@@ -13,7 +13,7 @@ use keyward_model::Timestamp;
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
 use keyward_raft::BoxFuture;
 use keyward_regions::{
-    LocalRegion, PullRequest, RegionRequest, RegionResponse, RegionTransport, decode, encode, pull,
+    LocalRegion, MATERIALS_PER_BATCH, PullRequest, RegionRequest, RegionResponse, RegionTransport, WantedMaterials, decode, encode, pull,
     serve_pull,
 };
 use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
@@ -85,11 +85,22 @@ impl LinkedRegions {
         LocalRegion::change(&*self.primary.links, command).await.unwrap();
     }
 
-    /// Returns a request for all materials of a key.
-    fn materials_request(&self, key: KeyId) -> RegionRequest {
+    fn all_materials(&self, key: KeyId) -> WantedMaterials {
         let shared = self.primary.node().state().view_of(&key).unwrap().shared.unwrap();
         let materials = shared.materials.iter().map(|material| material.id).collect();
-        RegionRequest::Materials { key, materials, version: shared.version.clone() }
+        WantedMaterials { key, materials, version: shared.version.clone() }
+    }
+
+    /// Returns a request for all materials of a key.
+    fn materials_request(&self, key: KeyId) -> RegionRequest {
+        let WantedMaterials { materials, version, .. } = self.all_materials(key);
+        RegionRequest::Materials { key, materials, version }
+    }
+
+    /// Requests all materials of these keys in one batch.
+    async fn export_batch(&self, keys: &[KeyId]) -> RegionResponse {
+        let wanted = keys.iter().map(|key| self.all_materials(*key)).collect();
+        self.ask(&RegionRequest::MaterialBatch { wanted }).await
     }
 
     /// Requests all materials of a key.
@@ -246,9 +257,32 @@ async fn no_key_material_is_exported_without_a_record() {
     let regions = LinkedRegions::start().await;
     let key = regions.replicated_key("AWS_KMS").await;
     regions.primary.audit().close(&RealEnv).await;
-    let response = regions.export(key).await;
-    let RegionResponse::Rejected(reason) = response else { panic!("the material was exported") };
-    assert!(reason.contains("cannot write its audit trail"), "{reason}");
+    for response in [regions.export(key).await, regions.export_batch(&[key]).await] {
+        let RegionResponse::Rejected(reason) = response else { panic!("the material was exported") };
+        assert!(reason.contains("cannot write its audit trail"), "{reason}");
+    }
+}
+
+#[tokio::test]
+async fn a_batch_omits_what_must_not_leave_and_records_each_other_key() {
+    let regions = LinkedRegions::start().await;
+    let mut keys = Vec::new();
+    for origin in ["AWS_KMS", "EXTERNAL", "AWS_KMS"] {
+        keys.push(regions.replicated_key(origin).await);
+    }
+    let too_many = regions.export_batch(&[keys[0]; MATERIALS_PER_BATCH + 1]).await;
+    assert!(matches!(&too_many, RegionResponse::Rejected(why) if why.contains("at most 256")));
+    let response = regions.export_batch(&keys).await;
+    let RegionResponse::MaterialBatch { omitted, .. } = response else { panic!("{response:?}") };
+    assert_eq!(omitted, [keys[1]].into());
+
+    regions.primary.audit().close(&RealEnv).await;
+    let trail = regions.directory.path().join(PRIMARY);
+    let records = keyward_audit::read(Arc::new(RealFiles), &trail, Filter::default()).unwrap();
+    let exports: String =
+        records.flatten().map(|it| it.line).filter(|it| it.contains("ExportKeyMaterial")).collect();
+    let recorded: Vec<_> = keys.iter().map(|key| exports.contains(&key.to_string())).collect();
+    assert_eq!(recorded, [true, false, true]);
 }
 
 #[tokio::test]
@@ -338,13 +372,27 @@ fn start_pulling(
 }
 
 #[tokio::test]
+async fn the_keys_of_a_page_need_no_requests_of_their_own() {
+    let regions = Arc::new(LinkedRegions::start().await);
+    let keys = [regions.replicated_key("AWS_KMS").await, regions.replicated_key("AWS_KMS").await];
+    start_pulling(&regions, |request| matches!(request, RegionRequest::Materials { .. }));
+    let node = regions.replica.node();
+    let arrived = eventually(|| keys.iter().all(|it| node.state().key(it).is_some()).then_some(()));
+    arrived.await.expect("the keys were not replicated");
+}
+
+#[tokio::test]
 async fn a_rejected_material_does_not_stop_later_changes() {
     let regions = Arc::new(LinkedRegions::start().await);
     let rejected = regions.replicated_key("AWS_KMS").await;
     let later = regions.replicated_key("AWS_KMS").await;
     start_pulling(
         &regions,
-        move |request| matches!(request, RegionRequest::Materials { key, .. } if key == rejected),
+        move |request| match request {
+            RegionRequest::Materials { key, .. } => key == rejected,
+            RegionRequest::MaterialBatch { wanted } => wanted.iter().any(|it| it.key == rejected),
+            _ => false,
+        },
     );
 
     let node = regions.replica.node();
