@@ -10,7 +10,8 @@ use crate::provider::{CryptoProvider, scrub_stack};
 pub const DOMAIN_KEY_BYTES: usize = 32;
 
 const DOMAIN_ID_LABEL: &[u8] = b"keyward domain key id v1";
-const REQUEST_LABEL: &[u8] = b"keyward approved request v1";
+pub(crate) const REQUEST_LABEL: &[u8] = b"keyward approved request v1";
+pub(crate) const INDEX_LABEL: &[u8] = b"keyward audit index v1";
 const DOMAIN_WRAP_LABEL: &[u8] = b"keyward domain key v1";
 
 /// Returns the id of a domain key, which SP 800-108 derives from the key itself. So a key cannot be
@@ -23,14 +24,15 @@ pub(crate) fn domain_key_id(crypto: &dyn CryptoProvider, secret: &Secret) -> Dom
     DomainKeyId::new(id)
 }
 
-/// Like [`domain_key_id`], with another label, and the request as the context.
-pub(crate) fn request_mac(
+/// Like [`domain_key_id`], with another label, and the message as the context.
+pub(crate) fn mac(
     crypto: &dyn CryptoProvider,
     secret: &Secret,
-    request: &[u8],
+    label: &[u8],
+    message: &[u8],
 ) -> [u8; 32] {
     let mut mac = [0; 32];
-    counter_hmac_sha256(crypto, secret.expose(), REQUEST_LABEL, request, &mut mac);
+    counter_hmac_sha256(crypto, secret.expose(), label, message, &mut mac);
     scrub_stack();
     mac
 }

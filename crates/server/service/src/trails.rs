@@ -40,6 +40,11 @@ impl<E: NodeEnv> Trails<E> {
                 node.upgrade()
                     .map_or_else(|| Timestamp(env.wall_now_ms()), |node| node.record_time())
             });
+            let (node, hsm) = (Arc::downgrade(&host.node), Arc::downgrade(&host.hsm));
+            trail.set_index_mac(move |digest| {
+                let domain_key = node.upgrade()?.state().region.as_ref()?.active_domain_key;
+                hsm.upgrade()?.index_mac(domain_key, digest).ok()
+            });
         }
         Arc::new(Self {
             host: Arc::clone(host),

@@ -1,10 +1,13 @@
 //! What a closed segment contains, so that searches can skip it.
 //!
-//! An index on disk could be forged. So the node reads a segment before it compresses it, or at its first
-//! search, and remembers the result until the file changes.
+//! The node reads a segment before it compresses it, or at its first search. The result holds until the file
+//! changes, also across restarts (`index/file.rs`).
+
+mod file;
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use keyward_audit::compress::compress;
 use keyward_audit::read::open_segment;
@@ -14,6 +17,7 @@ use keyward_audit::{FileVersion, Filter, SUMMARY_EVENT, event_time, json};
 use memchr::memmem::Finder;
 
 use crate::trail::TrailInner;
+pub(crate) use file::{IndexMac, update_files};
 
 /// A Bloom filter of 8 KiB. With 3,000 names, it wrongly has one of a hundred others.
 struct Names([u64; 1024]);
@@ -39,7 +43,12 @@ pub(crate) struct SegmentIndex {
     times: [String; 2],
     /// All ARNs and key ids, and the name of summaries.
     names: Names,
+    /// Whether its file is still to be written.
+    is_unsaved: AtomicBool,
 }
+
+/// The sequence numbers of a segment's first record, and of the next segment's.
+type Bounds = (u64, u64);
 
 /// Returns false if a closed segment has no matching record.
 pub(crate) fn may_match(trail: &TrailInner, filter: &Filter, first: u64, next: u64) -> bool {
@@ -47,6 +56,7 @@ pub(crate) fn may_match(trail: &TrailInner, filter: &Filter, first: u64, next: u
         return true;
     }
     let Some(index) = index_of(trail, first, next) else { return true };
+    file::save(trail, (first, next), &index);
     let [earliest, latest] = &index.times;
     filter.since.is_none_or(|since| *latest >= json::iso_8601_text(since))
         && filter.until.is_none_or(|until| *earliest < json::iso_8601_text(until))
@@ -59,7 +69,8 @@ fn index_of(trail: &TrailInner, first: u64, next: u64) -> Option<Arc<SegmentInde
     let version = scanner.file().version().ok()?;
     let known = trail.indexes.lock().get(&(first, next)).cloned();
     known.filter(|known| known.version == version).or_else(|| {
-        let index = Arc::new(scan(scanner, version)?);
+        let index = file::load(trail, (first, next), version).or_else(|| scan(scanner, version));
+        let index = Arc::new(index?);
         trail.indexes.lock().insert((first, next), Arc::clone(&index));
         Some(index)
     })
@@ -72,8 +83,8 @@ pub(crate) fn compress_indexed(trail: &TrailInner, first: u64, next: u64) -> io:
     if let (Some(index), Some([original, version])) = (index, versions)
         && index.version == original
     {
-        let index =
-            SegmentIndex { version, times: index.times.clone(), names: Names(index.names.0) };
+        let (times, names) = (index.times.clone(), Names(index.names.0));
+        let index = SegmentIndex { version, times, names, is_unsaved: true.into() };
         trail.indexes.lock().insert((first, next), Arc::new(index));
     }
     Ok(())
@@ -96,7 +107,9 @@ fn scan(mut scanner: SegmentScanner, version: FileVersion) -> Option<SegmentInde
         let line = match scanner.next(false).ok()? {
             ScanItem::Record(_) => std::str::from_utf8(scanner.line()).ok()?,
             ScanItem::Damage(_) => return None,
-            ScanItem::End => return Some(SegmentIndex { version, times: times?, names }),
+            ScanItem::End => {
+return Some(SegmentIndex { version, times: times?, names, is_unsaved: true.into() });
+}
         };
         for (finder, before) in &finders {
             finder

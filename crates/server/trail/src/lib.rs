@@ -12,7 +12,7 @@
 //!   `docs/decisions/0008-audit-log.md` has the reasons.
 //! * `recovery.rs` repairs the trail after a crash. `retention.rs` compresses and removes old
 //!   segments.
-//! * `page.rs` answers queries in pages, and skips segments by their `index.rs`.
+//! * `page.rs` answers queries in pages, and skips segments by their `index.rs`, which `index/file.rs` keeps on disk.
 //!
 //! # Invariants
 //! * Once an [`AppendFuture`] is ready without an error, its record survives the death of the

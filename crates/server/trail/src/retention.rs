@@ -11,7 +11,7 @@ use keyward_env::Env;
 
 use crate::config::Retention;
 use crate::error::AuditError;
-use crate::index::compress_indexed;
+use crate::index::{compress_indexed, update_files};
 use crate::trail::{TrailInner, run_blocking};
 
 /// Name of the event that records a removal.
@@ -90,6 +90,7 @@ pub(crate) async fn run_archiver<E: Env>(env: E, inner: Arc<TrailInner>) {
 fn archive(inner: &Arc<TrailInner>) -> Result<bool, AuditError> {
     let (dir, current) = (&inner.config.dir, inner.current_segment());
     let names = inner.files.list(dir).map_err(AuditError::file("list", dir.clone()))?;
+    update_files(inner, &names);
     let firsts = segment::first_sequences(&names).into_iter().filter(|first| *first <= current);
     let pending = *inner.removal.lock();
     match pending {

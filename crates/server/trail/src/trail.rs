@@ -29,7 +29,7 @@ use tokio::sync::{Notify, watch};
 use crate::budget::Budgets;
 use crate::config::{SyncMode, TrailConfig};
 use crate::error::AuditError;
-use crate::index::SegmentIndex;
+use crate::index::{IndexMac, SegmentIndex};
 use crate::recovery::{TrailRecovery, recover};
 use crate::retention::{self, PendingRemoval};
 use crate::ring::{self, Ring, RingCursor};
@@ -126,6 +126,8 @@ pub(crate) struct TrailInner {
     opened_at: u64,
     /// The indexes of closed segments, by their ranges of sequence numbers.
     pub(crate) indexes: Mutex<BTreeMap<(u64, u64), Arc<SegmentIndex>>>,
+    /// See [`Trail::set_index_mac`].
+    pub(crate) index_mac: Mutex<Option<IndexMac>>,
     /// Notified when space in the ring is freed.
     freed: Notify,
     health: watch::Sender<Health>,
@@ -214,6 +216,7 @@ impl Trail {
             released: AtomicU64::new(0),
             opened_at: head.sequence,
             indexes: Mutex::default(),
+            index_mac: Mutex::default(),
             freed: Notify::new(),
             health: watch::Sender::new(Health::Healthy),
             finished: watch::Sender::new(None),
@@ -356,7 +359,14 @@ impl Trail {
         *self.0.clock.lock() = Box::new(clock);
     }
 
-    /// Returns the time of that clock.
+    /// Lets the trail keep the indexes of segments on disk. `mac` authenticates a digest with a key that nobody
+    /// can read from the disk, and returns `None` while it lacks that key.
+    pub fn set_index_mac(&self, mac: impl Fn(&[u8]) -> Option<[u8; 32]> + Send + Sync + 'static) {
+        *self.0.index_mac.lock() = Some(Arc::new(mac));
+        self.0.archive.notify_one();
+    }
+
+    /// Returns the time of the trail's clock.
     #[must_use]
     pub fn now(&self) -> Timestamp {
         self.0.now()

@@ -298,8 +298,17 @@ impl Hsm {
 
     /// Returns a MAC of a request with secrets. Unlike a hash, it does not let its reader test guesses.
     pub fn request_mac(&self, domain: DomainKeyId, request: &[u8]) -> Result<[u8; 32], HsmError> {
+        self.mac(domain, crate::domain::REQUEST_LABEL, request)
+    }
+
+    /// Returns a MAC of the digest of an audit segment's index, so that the node can trust the index after a restart.
+    pub fn index_mac(&self, domain: DomainKeyId, digest: &[u8]) -> Result<[u8; 32], HsmError> {
+        self.mac(domain, crate::domain::INDEX_LABEL, digest)
+    }
+
+    fn mac(&self, domain: DomainKeyId, label: &[u8], message: &[u8]) -> Result<[u8; 32], HsmError> {
         let key = self.domain_key(domain)?;
-        let mac = crate::domain::request_mac(&*self.crypto, &key, request);
+        let mac = crate::domain::mac(&*self.crypto, &key, label, message);
         self.check_still_intact(domain, &key).map(|()| mac)
     }
 

@@ -3,6 +3,7 @@
 #![allow(clippy::unwrap_used, reason = "helpers of a test")]
 
 mod common;
+mod index;
 mod later;
 mod read;
 mod recovery;
