@@ -16,12 +16,17 @@ from pathlib import Path
 from typing import NamedTuple
 
 import derived
+import targets
 
 ROOT = Path(__file__).resolve().parents[1]
 FIGURES = "docs/reference/figures.md"
 TARGETS = "docs/internals/targets.md"
 VARIABLE = "BENCH_FIGURES"
 END = "end"
+MISSED = "NOT MET"
+NUMBER = r"\d+(?:[.,]\d+)*"
+# In these benchmarks, every ratio is a cost.
+OF_COSTS = ["quick", "aws"]
 HEADER = """# Figures
 
 These are the results of Keyward's own benchmarks. [Sizing](../test/sizing.md) turns them into advice, and
@@ -37,14 +42,10 @@ no hardware of its own.
 """
 TARGETS_HEADER = """# Performance targets
 
-These are the targets that the benchmarks set for Keyward's developers, with the verdict of the last run. They are not promises to
-users. Each link leads to the measured values, and `make bench` writes both pages.
+Keyward's developers aim for these targets. They are not promises to users. Each verdict is that of the last recorded run,
+and links to its figures. A target is *undecided* if it lies within the interval of that measurement.
 
-A target is an upper limit, unless it says otherwise. One with "median" judges only the median of the
-[rounds](performance.md#how-the-figures-are-measured). A target is *undecided* if it lies within the interval by which it is judged.
-
-The table has only targets with a recorded run. `make bench-restore` also demands that a restore of 100,000 keys takes no more CPU time
-than with 0.19.0, and that one from SeaweedFS takes at most twice as long with `--s3-versions` as without.
+Many other figures have a limit that they keep today, so that a [regression](performance.md#how-the-figures-are-measured) fails their benchmark.
 """
 
 
@@ -58,6 +59,7 @@ class Benchmark(NamedTuple):
 class Figure(NamedTuple):
     name: str
     value: str
+    # The limit and the verdict, such as "2 s: met". A recorded figure has only a verdict, and only if it is a target.
     limit: str
 
 
@@ -113,6 +115,12 @@ BENCHMARKS = [
         "Their load is Encrypt with TLS and SigV4, and uses its keys and connections in turn.",
         "--keys",
         "1000000",
+    ),
+    Benchmark(
+        "restart",
+        "Restart",
+        "Both releases start in turn on one data directory with a million keys, until the node is ready.",
+        ["make", "bench-restart"],
     ),
     region("churn", "A million changes", "Descriptions are replaced, and aliases and grants come and go."),
     region("budget", "A full budget", "The memory that one account adds to a node with the default budget."),
@@ -210,6 +218,12 @@ BENCHMARKS = [
         " The slow link leads to one of three nodes.",
         ["make", "bench-strain"],
     ),
+    region(
+        "overload",
+        "Many SDKs at once",
+        "300 clients call Encrypt over HTTPS, each with its own connections, AWS's standard retries and a deadline of"
+        " two seconds.\nThe node shares one core with 24 busy loops, so that the clients can outrun it.",
+    ),
     Benchmark(
         "fit",
         "Quota planning",
@@ -255,13 +269,13 @@ def render_figures(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> str
 
 
 def render_targets(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> str:
+    anchors = {one.name: re.sub(r"[^\w -]", "", one.title).lower().replace(" ", "-") for one in benchmarks}
+    limits = {(name, figure.name): figure.limit for name, run in runs.items() for figure in run.figures}
     rows = []
-    for benchmark in benchmarks:
-        anchor = re.sub(r"[^\w -]", "", benchmark.title).lower().replace(" ", "-")
-        link = f"[{benchmark.name}](../reference/figures.md#{anchor})"
-        figures = runs[benchmark.name].figures if benchmark.name in runs else []
-        rows += [(link, figure.name, figure.limit) for figure in figures if figure.limit]
-    return f"{TARGETS_HEADER}\n{table(('benchmark', 'figure', 'target'), *rows)}"
+    for name, figure, sentence in targets.TARGETS:
+        verdict = limits.get((name, figure), "").rpartition(": ")[2] or "not measured"
+        rows.append((sentence, f"[{verdict}](../reference/figures.md#{anchors[name]})"))
+    return f"{TARGETS_HEADER}\n{table(('target', 'verdict'), *rows)}"
 
 
 def render(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> dict[str, str]:
@@ -271,9 +285,9 @@ def render(benchmarks: Sequence[Benchmark], runs: dict[str, Run]) -> dict[str, s
 
 def read_runs(root: Path) -> dict[str, Run]:
     """Returns the runs on the pages that `render` has made."""
-    page, targets = ((root / path).read_text(encoding="utf-8") for path in (FIGURES, TARGETS))
-    target = r"^\| \[(\S+)\]\(\S+\) \| (.+) \| (.+) \|$"
-    limits = {(name, figure): limit for name, figure, limit in re.findall(target, targets, re.MULTILINE)}
+    page, judged = ((root / path).read_text(encoding="utf-8") for path in (FIGURES, TARGETS))
+    verdicts = dict(re.findall(rf"^\| (.+) \| \[(met|undecided|{MISSED})\]", judged, re.MULTILINE))
+    limits = {(name, figure): verdicts.get(sentence, "") for name, figure, sentence in targets.TARGETS}
     setup = r"Hardware: (.+)\. Build: (.+)\."
     usual = re.findall(rf"^{setup}$", page, re.MULTILINE)
     section = rf"^`make bench ONLY=(\S+)`\.(?: {setup})?\n\n\|.*\n\|.*\n((?:\|.*\n)+)"
@@ -320,26 +334,43 @@ def measure(benchmark: Benchmark) -> tuple[list[Figure], bool]:
     return [Figure(*line.split("\t")) for line in lines[:-1]], process.returncode == 0
 
 
-def has_grown(figure: Figure, last: Run) -> bool:
-    """Returns whether the whole interval of a ratio with an upper limit is over a tenth above the recorded one."""
-    recorded = next((one.value for one in last.figures if one.name == figure.name), "")
-    now, before = (re.search(r"x \(([\d.]+) to ([\d.]+)\)", value) for value in [figure.value, recorded])
-    return figure.limit.startswith("median") and bool(now and before and float(now[1]) > 1.1 * float(before[2]))
+def check_sentences(name: str, figures: Sequence[Figure]) -> None:
+    """Fails unless each target of this benchmark has the limit that its sentence states."""
+    limits = {figure.name: re.findall(NUMBER, figure.limit) for figure in figures}
+    for benchmark, figure, sentence in targets.TARGETS:
+        # A benchmark leaves out a comparison with a program that is not installed.
+        if benchmark == name and figure in limits and not set(limits[figure]) & set(re.findall(NUMBER, sentence)):
+            raise ValueError(f"the figure '{figure}' does not have the limit of its target: {sentence}")
 
 
-def has_only_known_misses(figures: Sequence[Figure], last: Run | None) -> bool:
-    """A target that the recorded run has missed too is a goal, and no regression, unless its figure has grown."""
-    now, before = (
-        {one.name for one in run if one.limit.endswith("NOT MET")} for run in [figures, last.figures if last else []]
-    )
-    return bool(now) and now <= before and not any(last and has_grown(it, last) for it in figures if it.name in now)
+def has_grown(figure: Figure, recorded: Figure) -> bool:
+    """Returns whether the whole interval of a ratio is over a tenth above the recorded one."""
+    now, before = (re.search(r"x \(([\d.]+) to ([\d.]+)\)", one.value) for one in [figure, recorded])
+    return bool(now and before and float(now[1]) > 1.1 * float(before[2]))
 
 
-def passes(root: Path, benchmark: Benchmark, figures: Sequence[Figure], succeeded: bool) -> bool:
-    """Some benchmarks succeed although they report a missed target."""
-    if any(one.limit.endswith("NOT MET") for one in figures):
-        return has_only_known_misses(figures, read_runs(root).get(benchmark.name))
-    return succeeded
+def regressions(name: str, now: Run, last: Run | None) -> list[str]:
+    """Returns the figures that have got worse. A target that no recorded run has met can be missed again."""
+    recorded = {figure.name: figure for figure in last.figures} if last else {}
+    goals = {target.figure for target in targets.TARGETS if target.benchmark == name}
+    goals -= {figure.name for figure in recorded.values() if figure.limit not in ("", MISSED)}
+    # Ratios differ between kinds of processor.
+    comparable = recorded if last and last.hardware == now.hardware and name in OF_COSTS else {}
+    return [
+        figure.name
+        for figure in now.figures
+        if (figure.limit.endswith(MISSED) and figure.name not in goals)
+        or (figure.name in comparable and has_grown(figure, comparable[figure.name]))
+    ]
+
+
+def passes(root: Path, benchmark: Benchmark, now: Run, succeeded: bool) -> bool:
+    """Some benchmarks fail whenever they miss a limit, and others never do. So the figures decide."""
+    check_sentences(benchmark.name, now.figures)
+    worse = regressions(benchmark.name, now, read_runs(root).get(benchmark.name))
+    for name in worse:
+        print(f"regression in {benchmark.name}: {name}", flush=True)
+    return not worse and (succeeded or any(figure.limit.endswith(MISSED) for figure in now.figures))
 
 
 def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
@@ -350,12 +381,13 @@ def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], ha
             continue
         print(f"== {benchmark.name}: {' '.join(benchmark.command)}", flush=True)
         figures, succeeded = measure(benchmark)
-        if not passes(root, benchmark, figures, succeeded):
+        run = Run(hardware, build, figures)
+        if not passes(root, benchmark, run, succeeded):
             failed.append(benchmark.name)
         if not figures:
             print(f"{benchmark.name} has no complete figures, so its section stays as it is", flush=True)
             continue
-        write_runs(root, benchmarks, read_runs(root) | {benchmark.name: Run(hardware, build, figures)})
+        write_runs(root, benchmarks, read_runs(root) | {benchmark.name: run})
     return failed
 
 
@@ -378,13 +410,14 @@ def main() -> None:
         parser.error(f"no benchmark is named {', '.join(unknown)}: choose from {', '.join(known)}")
     hardware = describe_hardware(Path("/proc/cpuinfo").read_text(), len(os.sched_getaffinity(0)))
     if arguments.check:
-        failed = [one.name for one in BENCHMARKS if one.name in names and not passes(ROOT, one, *measure(one))]
+        measured = ((one, *measure(one)) for one in BENCHMARKS if one.name in names)
+        failed = [one.name for one, found, ok in measured if not passes(ROOT, one, Run(hardware, "", found), ok)]
     else:
         failed = update(ROOT, BENCHMARKS, names, hardware, describe_build())
         for page, text in derived_pages().items():
             page.write_text(text, encoding="utf-8")
     if failed:
-        sys.exit(f"error: these benchmarks failed, or did not meet a limit: {', '.join(failed)}")
+        sys.exit(f"error: these benchmarks failed, or found a regression: {', '.join(failed)}")
 
 
 if __name__ == "__main__":

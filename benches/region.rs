@@ -38,6 +38,8 @@ mod loads;
 mod noisy;
 #[path = "peers/openbao.rs"]
 mod openbao;
+#[path = "figures/overload.rs"]
+mod overload;
 #[path = "figures/quick.rs"]
 mod quick;
 #[path = "figures/quotas.rs"]
@@ -124,6 +126,9 @@ async fn main() {
     }
     if is_selected("aws") {
         aws::measure_memory_and_encrypt().await;
+    }
+    if is_selected("overload") {
+        overload::measure_many_sdks().await;
     }
     if is_selected("client") {
         client::compare_client_with_node().await;

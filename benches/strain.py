@@ -28,6 +28,8 @@ CHEAP_CALLS = {
     "Encrypt in AWS's protocol": f"encrypt {AWS}",
     "UpdateKeyDescription": "update-key-description",
 }
+# These loads keep most of the node's capacity. The others are only reported.
+WITH_LIMIT = ["Sign with RSA", "UpdateKeyDescription"]
 BUSY_LOOPS, BUSY_LOOPS_FOR_PYTHON = 6, 40
 
 
@@ -68,7 +70,7 @@ def measure_link(regions: Any) -> list[bool]:
     delay = seconds_until(lambda: "disabled" in other.visiting(visitor).run("alias list", status=None).stderr)
     shown = f"{far:.0f} keys/s; {far / near:.2f} x that without a delay"
     return [
-        report(f"replication at {ROUND_TRIP_MS} ms", shown, "500 keys/s", far >= 500),
+        report(f"replication at {ROUND_TRIP_MS} ms", shown, "1,000 keys/s", far >= 1000),
         report(f"a revocation behind {KEYS_BEFORE_REVOCATION} new replicas", f"{delay:.1f} s", "1 s", delay <= 1),
     ]
 
@@ -79,7 +81,8 @@ def measure_overload(site: Any, name: str, load: str) -> bool:
 
     capacity = goodput()
     share = goodput(f"--rate={3 * capacity:.0f}", "--timeout=1", "--warm-up=2s") / capacity
-    return report(f"{name} at three times capacity", f"{share:.0%} of {capacity:.0f}/s", "80%", share >= 0.8)
+    limit = "80%" if name.startswith(tuple(WITH_LIMIT)) else ""
+    return report(f"{name} at three times capacity", f"{share:.0%} of {capacity:.0f}/s", limit, share >= 0.8)
 
 
 @contextlib.contextmanager

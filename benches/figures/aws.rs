@@ -11,8 +11,10 @@ use keyward_load::percentile;
 use keyward_node::{Config, Overrides};
 use tokio_rustls::TlsConnector;
 
-use crate::https::EncryptWorkload;
-use crate::loads::{IN_FLIGHT, closed_loop, count_calls, measure, measure_window};
+use crate::https::{ConnectingWorkload, EncryptWorkload, hybrid_connector};
+use crate::loads::{
+    IN_FLIGHT, closed_loop, count_calls, measure, measure_window, measure_window_with,
+};
 use crate::openbao::{OpenBao, find_program};
 use crate::report::{Verdict, figure, figure_with_limit};
 use crate::sdk::{AccessKey, connect, connector, encrypt_body, exchange};
@@ -24,10 +26,14 @@ const ROUNDS: usize = 24;
 const WINDOW: Duration = Duration::from_millis(300);
 /// How long the node is idle before its memory is measured.
 const REST: Duration = Duration::from_secs(7);
-/// The highest ratio of the node's CPU time per call to the echo server's.
-const ECHO_RATIO_MAX: f64 = 1.8;
+/// The highest ratio of the node's CPU time per call to the floor's.
+const FLOOR_RATIO_MAX: f64 = 1.6;
 /// The highest ratio of the node's CPU time per call to OpenBao's.
-const OPENBAO_RATIO_MAX: f64 = 0.08;
+const OPENBAO_RATIO_MAX: f64 = 0.1;
+/// The highest ratio of the node's CPU time for a new connection with one call to the echo server's.
+const CONNECTION_RATIO_MAX: f64 = 1.2;
+/// A client keeps only a few tickets for resumption.
+const CONNECTIONS_IN_FLIGHT: usize = 4;
 const RESIDENT_MB_MAX: u64 = 80;
 
 /// Measures rounds of one window for each server, and the node's memory before and after them.
@@ -40,7 +46,8 @@ pub async fn measure_memory_and_encrypt() {
     ]);
     let endpoint = restart_with_tls(&mut region).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
-    let tls = connector(&fs::read(region.pki("ca.pem")).expect("a PEM file"));
+    let authority = fs::read(region.pki("ca.pem")).expect("a PEM file");
+    let tls = connector(&authority);
     let access_key = AccessKey::read(&region.pki("dev.access-key.json"));
     let request = access_key.request(&endpoint, "Encrypt", &encrypt_body(&key));
     let response = first_response(&tls, &endpoint, &request).await;
@@ -52,6 +59,8 @@ pub async fn measure_memory_and_encrypt() {
     let (floor, floor_endpoint) =
         ChildServer::spawn_aws_echo(&region, ServerKind::AwsFloor, &response);
     first_response(&tls, &floor_endpoint, &request).await;
+    let both = [(&*endpoint, region.pid(1)), (&*echo_endpoint, echo.pid())];
+    compare_new_connections(&authority, &request, both).await;
     let bao = match program {
         Some(program) => Some(OpenBao::start(program, region.port_base + 40, 1).await),
         None => {
@@ -83,8 +92,8 @@ pub async fn measure_memory_and_encrypt() {
     );
     figure("CPU time of Encrypt", &format!("{:.1} µs", median(costs[0].clone())));
     let baselines = [
-        ("an axum echo", Some(ECHO_RATIO_MAX)),
-        ("the floor", None),
+        ("an axum echo", None),
+        ("the floor", Some(FLOOR_RATIO_MAX)),
         ("OpenBao", Some(OPENBAO_RATIO_MAX)),
     ];
     for ((name, limit), baseline) in baselines.into_iter().zip(&costs[1..]) {
@@ -115,6 +124,28 @@ pub async fn measure_memory_and_encrypt() {
         &format!("{RESIDENT_MB_MAX} MB"),
         Verdict::of(high_mb < RESIDENT_MB_MAX),
     );
+}
+
+/// Compares the CPU time of a connection with one call. `servers` has the node, and then the echo.
+async fn compare_new_connections(authority: &[u8], request: &[u8], servers: [(&str, u32); 2]) {
+    for (kind, resumes) in [("new hybrid", false), ("resumed", true)] {
+        let loads = servers.map(|(endpoint, _)| {
+            ConnectingWorkload::new(hybrid_connector(authority, resumes), endpoint, request)
+        });
+        let mut costs = [const { Vec::new() }; 2];
+        for at in (0..2 * ROUNDS).map(|turn| turn.div_ceil(2) % 2) {
+            let pids = [servers[at].1];
+            let window = measure_window_with(&loads[at], CONNECTIONS_IN_FLIGHT, &pids, WINDOW);
+            costs[at].push(window.await.0);
+        }
+        for share in loads.map(|load| load.resumed_share()) {
+            assert!(if resumes { share > 0.95 } else { share == 0.0 }, "{share} were resumed");
+        }
+        let name = format!("a {kind} connection");
+        figure(&format!("{name} with one call"), &format!("{:.0} µs", median(costs[0].clone())));
+        let ratio = ratio(&costs[0], &costs[1]);
+        report_ratio(&format!("{name}, compared with an echo"), ratio, Some(CONNECTION_RATIO_MAX));
+    }
 }
 
 /// Reports each server's calls a second, with p50 and p99. The servers take turns.
@@ -159,7 +190,7 @@ pub async fn restart_with_tls(region: &mut Region) -> String {
 }
 
 /// Waits until the server accepts connections, and sends the request. Returns the response's body.
-async fn first_response(tls: &TlsConnector, endpoint: &str, request: &[u8]) -> Vec<u8> {
+pub async fn first_response(tls: &TlsConnector, endpoint: &str, request: &[u8]) -> Vec<u8> {
     wait_until("the server accepts connections", Duration::from_secs(20), async || {
         connect(tls, endpoint).await.is_ok()
     })

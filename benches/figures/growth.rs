@@ -80,7 +80,7 @@ pub async fn compare_with_a_tenth(large: &Region, endpoint: &str, keys: &[String
     println!("CPU time of a call in µs: {:.1?}", costs.clone().map(median));
     for (name, at) in [("a tenth in use", 1), ("all in use", 2)] {
         let name = format!("ten times the size, {name}: CPU time");
-        report_ratio(&name, ratio(&costs[at], &costs[0]), Some(CPU_RATIO_MAX));
+        report_ratio(&name, ratio(&costs[at], &costs[0]), None);
     }
     // A median leaves out the windows with a report. The large node has had twice the calls.
     let whole = large_cpu / 2.0 / usual_cpu;

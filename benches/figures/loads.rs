@@ -103,7 +103,8 @@ pub async fn measure_window_per_node(
     measure_window_with(target, IN_FLIGHT * pids.len(), pids, duration).await
 }
 
-async fn measure_window_with(
+/// As [`measure_window`], with this number of callers.
+pub async fn measure_window_with(
     target: &Arc<impl Workload>,
     in_flight: usize,
     pids: &[u32],

@@ -14,7 +14,14 @@ figures = importlib.util.module_from_spec(SPEC)
 SPEC.loader.exec_module(figures)
 
 REPORT = "figures.append('Encrypt', '1.6 x', '1.5: NOT MET'); figures.append('echo', '36 µs', '')"
-OLD_RUN = figures.Run("old CPU", "old build", [figures.Figure("old row", "1 s", "2 s: met")])
+OLD_RUN = figures.Run("old CPU", "old build", [figures.Figure("Encrypt", "1.4 x", "met")])
+SENTENCES = {name: f"An Encrypt in the {name} benchmark takes 1.5 times an echo." for name in ["first", "second"]}
+
+
+@pytest.fixture
+def two_targets(monkeypatch):
+    two = [figures.targets.Target(name, "Encrypt", sentence) for name, sentence in SENTENCES.items()]
+    monkeypatch.setattr(figures.targets, "TARGETS", two)
 
 
 def benchmarks(program: str) -> list[object]:
@@ -28,7 +35,7 @@ def benchmarks(program: str) -> list[object]:
 
 
 @pytest.fixture
-def root(tmp_path: Path) -> Path:
+def root(tmp_path: Path, two_targets) -> Path:
     for path in [figures.FIGURES, figures.TARGETS]:
         (tmp_path / path).parent.mkdir(parents=True)
     figures.write_runs(tmp_path, benchmarks(""), {"first": OLD_RUN, "second": OLD_RUN})
@@ -40,7 +47,7 @@ def test_the_committed_pages_are_in_the_format_of_the_writer() -> None:
         assert (ROOT / path).read_text(encoding="utf-8") == text
 
 
-def test_the_figures_state_each_setup_once_and_have_no_targets() -> None:
+def test_the_figures_state_each_setup_once_and_have_no_targets(two_targets) -> None:
     names = ["first", "second", "third"]
     three = [figures.Benchmark(name, name.title(), "What it measures.", []) for name in names]
     new_run = figures.Run("new CPU", "release", [figures.Figure("Encrypt", "1.6 x", "1.5: NOT MET")])
@@ -74,15 +81,15 @@ def test_a_complete_run_replaces_its_own_section_only(root: Path, exit_code: int
     program = f"{REPORT}; figures.finish(); sys.exit({exit_code})"
     assert figures.update(root, benchmarks(program), ["first"], "new CPU", "release") == ["first"]
     assert figures.update(root, benchmarks(program), ["first"], "new CPU", "release") == []
-    rows = [figures.Figure("Encrypt", "1.6 x", "1.5: NOT MET"), figures.Figure("echo", "36 µs", "")]
+    rows = [figures.Figure("Encrypt", "1.6 x", "NOT MET"), figures.Figure("echo", "36 µs", "")]
     assert figures.read_runs(root) == {"first": figures.Run("new CPU", "release", rows), "second": OLD_RUN}
     section = (
         "## First\n\nWhat it measures.\n\n`make bench ONLY=first`.\n\n"
         "| figure | measured |\n| --- | --- |\n| Encrypt | 1.6 x |\n| echo | 36 µs |\n\n## Second"
     )
     assert section in (root / figures.FIGURES).read_text(encoding="utf-8")
-    targets = "| --- | --- | --- |\n| [first](../reference/figures.md#first) | Encrypt | 1.5: NOT MET |\n"
-    targets += "| [second](../reference/figures.md#second) | old row | 2 s: met |\n"
+    targets = f"| --- | --- |\n| {SENTENCES['first']} | [NOT MET](../reference/figures.md#first) |\n"
+    targets += f"| {SENTENCES['second']} | [met](../reference/figures.md#second) |\n"
     assert (root / figures.TARGETS).read_text(encoding="utf-8").endswith(targets)
     assert set(root.glob("docs/*/*")) == {root / figures.FIGURES, root / figures.TARGETS}
 
@@ -115,10 +122,34 @@ def test_the_hardware_says_whether_the_cpu_has_sha_instructions(cpuinfo: str, ex
     assert figures.describe_hardware(cpuinfo, 2) == expected
 
 
-def test_a_missed_goal_that_gets_worse_is_a_regression():
-    def missed(value):
-        return [figures.Figure("Encrypt", value, "median 1.05: NOT MET")]
+@pytest.mark.parametrize(
+    ("figure", "recorded", "hardware", "value", "is_regression"),
+    [
+        pytest.param("Encrypt, 32 bytes", "NOT MET", "CPU", "1.45 x (1.40 to 1.50)", False, id="missed again"),
+        pytest.param("Encrypt, 32 bytes", "", "CPU", "1.45 x (1.40 to 1.50)", False, id="judged for the first time"),
+        pytest.param("Encrypt, 32 bytes", "met", "CPU", "1.25 x (1.20 to 1.30)", True, id="no longer met"),
+        pytest.param("Encrypt, 32 bytes", "NOT MET", "CPU", "1.50 x (1.45 to 1.55)", True, id="grown"),
+        pytest.param("Encrypt, 32 bytes", "NOT MET", "other", "1.50 x (1.45 to 1.55)", False, id="other hardware"),
+        pytest.param("Encrypt, 4 KiB", "", "CPU", "1.25 x (1.20 to 1.30)", True, id="a limit that is no target"),
+    ],
+)
+def test_a_missed_limit_is_a_regression_unless_it_is_still_a_goal(figure, recorded, hardware, value, is_regression):
+    last = figures.Run("CPU", "build", [figures.Figure(figure, "1.20 x (1.10 to 1.30)", recorded)])
+    now = figures.Run(hardware, "build", [figures.Figure(figure, value, "median 1.1: NOT MET")])
+    assert figures.regressions("quick", now, last) == [figure] * is_regression
 
-    last = figures.Run("hardware", "build", missed("1.20 x (1.10 to 1.30)"))
-    assert figures.has_only_known_misses(missed("1.45 x (1.40 to 1.50)"), last)
-    assert not figures.has_only_known_misses(missed("1.50 x (1.45 to 1.55)"), last)
+
+def test_a_cost_without_a_limit_must_not_grow_either():
+    def run(value):
+        return figures.Run("CPU", "build", [figures.Figure("GenerateDataKey", value, "")])
+
+    last = run("1.20 x (1.10 to 1.30)")
+    assert figures.regressions("quick", run("1.50 x (1.45 to 1.55)"), last) == ["GenerateDataKey"]
+    assert figures.regressions("quick", run("1.45 x (1.40 to 1.50)"), last) == []
+
+
+def test_a_sentence_must_state_the_limit_of_its_benchmark(two_targets):
+    figures.check_sentences("first", [figures.Figure("Encrypt", "1 x", "median 1.5: met")])
+    for limit in ["median 1: met", ""]:
+        with pytest.raises(ValueError, match="does not have the limit"):
+            figures.check_sentences("first", [figures.Figure("Encrypt", "1 x", limit)])

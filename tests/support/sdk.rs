@@ -63,10 +63,15 @@ pub fn encrypt_body(key: &str) -> String {
     format!(r#"{{"KeyId":"{key}","Plaintext":"BwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwcHBwc="}}"#)
 }
 
-/// Returns a connector that trusts a certificate authority.
-pub fn connector(authority_pem: &[u8]) -> TlsConnector {
+pub fn roots(authority_pem: &[u8]) -> rustls::RootCertStore {
     let mut roots = rustls::RootCertStore::empty();
     roots.add(CertificateDer::from_pem_slice(authority_pem).expect("PEM")).expect("a root");
+    roots
+}
+
+/// Returns a connector that trusts a certificate authority.
+pub fn connector(authority_pem: &[u8]) -> TlsConnector {
+    let roots = roots(authority_pem);
     drop(rustls::crypto::ring::default_provider().install_default());
     let config =
         rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();

@@ -109,7 +109,8 @@ pub use provider::{
 };
 pub use recovery::{RecoverySecret, check_recovery_key};
 pub use requests::{
-    BatchEntry, BatchImport, CallerSecret, Export, Import, NewMaterial, Purpose, RegionKey, Sealed, Transferred,
+    BatchEntry, BatchImport, CallerSecret, Export, Import, NewMaterial, Purpose, RegionKey, Sealed,
+    Transferred,
 };
 pub use reseal::{ResealRequest, ResealSecret};
 pub use root::{

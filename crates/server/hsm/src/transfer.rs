@@ -62,10 +62,10 @@ pub(crate) fn seal(
     plaintext: &[u8],
 ) -> Result<Vec<u8>, HsmError> {
     scrubbed(|| {
-    let (mut message, mut context) = sender(entropy, own, to, &[INFO_LABEL, info].concat())?;
-    message.extend(context.seal(plaintext, &[]).map_err(|_| HsmError::Crypto("HPKE sealing"))?);
-    Ok(message)
-})
+        let (mut message, mut context) = sender(entropy, own, to, &[INFO_LABEL, info].concat())?;
+        message.extend(context.seal(plaintext, &[]).map_err(|_| HsmError::Crypto("HPKE sealing"))?);
+        Ok(message)
+    })
 }
 
 /// Returns the encapsulated key, and the context that seals.
@@ -107,9 +107,12 @@ pub(crate) fn open(
     message: &[u8],
 ) -> Result<Zeroizing<Vec<u8>>, HsmError> {
     scrubbed(|| {
-    let (mut context, sealed) = receiver(own, from, &[INFO_LABEL, info].concat(), message)?;
-    context.open(sealed, &[]).map(Zeroizing::new).map_err(|_| HsmError::TransferDecryptionFailed)
-})
+        let (mut context, sealed) = receiver(own, from, &[INFO_LABEL, info].concat(), message)?;
+        context
+            .open(sealed, &[])
+            .map(Zeroizing::new)
+            .map_err(|_| HsmError::TransferDecryptionFailed)
+    })
 }
 
 /// A batch that is being sealed: the encapsulated key, and then each ciphertext with its tag, after

@@ -36,6 +36,6 @@ pub use messages::{
     SealedSecret, WantedMaterials, decode, encode,
 };
 pub use pull::{
-    KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX, RegionTransport,
-    SIGNING_KEYS_PER_REQUEST, pull, serve_pull,
+    KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX,
+    RegionTransport, SIGNING_KEYS_PER_REQUEST, pull, serve_pull,
 };

@@ -23,7 +23,8 @@ use keyward_state::{
 use crate::exchange::exchange;
 use crate::link::Links;
 use crate::messages::{
-    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret, WantedMaterials,
+    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret,
+    WantedMaterials,
 };
 use known_bugs::{sabotage_received_principals, sabotage_received_views};
 use secrets::RenewalPass;

@@ -108,8 +108,13 @@ fn scan(mut scanner: SegmentScanner, version: FileVersion) -> Option<SegmentInde
             ScanItem::Record(_) => std::str::from_utf8(scanner.line()).ok()?,
             ScanItem::Damage(_) => return None,
             ScanItem::End => {
-return Some(SegmentIndex { version, times: times?, names, is_unsaved: true.into() });
-}
+                return Some(SegmentIndex {
+                    version,
+                    times: times?,
+                    names,
+                    is_unsaved: true.into(),
+                });
+            }
         };
         for (finder, before) in &finders {
             finder

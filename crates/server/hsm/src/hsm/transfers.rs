@@ -52,8 +52,8 @@ impl Hsm {
         let seal = |kind| self.seal_secret(domain, Purpose::Caller(kind), &opened);
         match import.what {
             Transferred::Material(key, material) => {
- self.seal_received(domain, key, material, &opened)
-}
+                self.seal_received(domain, key, material, &opened)
+            }
             Transferred::AccessKey if (1..=SLOT_BYTES).contains(&opened.len()) => {
                 seal(CallerSecret::AccessKey)
             }

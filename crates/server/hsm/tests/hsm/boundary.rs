@@ -3,7 +3,8 @@
 use std::collections::BTreeSet;
 
 use keyward_hsm::{
-    BatchEntry, BatchImport, CallerSecret, Export, HsmError, Import, Purpose, RegionKey, Sealed, SealedToken, Transferred,
+    BatchEntry, BatchImport, CallerSecret, Export, HsmError, Import, Purpose, RegionKey, Sealed,
+    SealedToken, Transferred,
 };
 use keyward_model::{KeyId, Region};
 use keyward_sealed::{Admissions, AdmittedLink};

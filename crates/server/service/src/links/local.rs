@@ -11,7 +11,8 @@ use keyward_model::{ErrorCode, KeyId, KmsError, Region};
 use keyward_raft::BoxFuture;
 use keyward_raft::NodeEnv;
 use keyward_regions::{
-    FeedPage, KeyTokens, Links, LocalRegion, RegionTransport, SealedMaterial, SealedSecret, WantedMaterials,
+    FeedPage, KeyTokens, Links, LocalRegion, RegionTransport, SealedMaterial, SealedSecret,
+    WantedMaterials,
 };
 use keyward_state::{
     AccessKeyView, Command, KeyView, MultiRegionKey, PeerRegion, RegionVersion, SealedToken,

@@ -194,7 +194,10 @@ impl<E: NodeEnv> RegionLinks<E> {
         }
         let tokens = self.transfer(&peer.region, move |hsm| {
             let (entries, message) = (&entries, &message);
-            hsm.import_batch(domain, &BatchImport { own_key: &own, sender: &from, entries, message })
+            hsm.import_batch(
+                domain,
+                &BatchImport { own_key: &own, sender: &from, entries, message },
+            )
         });
         let mut tokens = tokens.await.map_err(|e| transfer_error(peer, &e))?.into_iter();
         let of_key = |one: &WantedMaterials| {

@@ -64,7 +64,9 @@ impl<E: NodeEnv> RegionLinks<E> {
                 RegionRequest::Pull(_)
                 | RegionRequest::Announce { .. }
                 | RegionRequest::HasBundle { .. } => PeerAction::ReadFeed,
-                RegionRequest::Materials { .. } | RegionRequest::MaterialBatch { .. } => PeerAction::FetchKeyMaterial,
+                RegionRequest::Materials { .. } | RegionRequest::MaterialBatch { .. } => {
+                    PeerAction::FetchKeyMaterial
+                }
                 RegionRequest::AccessKeySecrets(_) | RegionRequest::SigningKeys { .. } => {
                     PeerAction::FetchAccessKeySecrets
                 }

@@ -13,8 +13,8 @@ use keyward_model::Timestamp;
 use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
 use keyward_raft::BoxFuture;
 use keyward_regions::{
-    LocalRegion, MATERIALS_PER_BATCH, PullRequest, RegionRequest, RegionResponse, RegionTransport, WantedMaterials, decode, encode, pull,
-    serve_pull,
+    LocalRegion, MATERIALS_PER_BATCH, PullRequest, RegionRequest, RegionResponse, RegionTransport,
+    WantedMaterials, decode, encode, pull, serve_pull,
 };
 use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
 use keyward_service::{Call, Kms, Pipeline, Trace};
@@ -258,7 +258,9 @@ async fn no_key_material_is_exported_without_a_record() {
     let key = regions.replicated_key("AWS_KMS").await;
     regions.primary.audit().close(&RealEnv).await;
     for response in [regions.export(key).await, regions.export_batch(&[key]).await] {
-        let RegionResponse::Rejected(reason) = response else { panic!("the material was exported") };
+        let RegionResponse::Rejected(reason) = response else {
+            panic!("the material was exported")
+        };
         assert!(reason.contains("cannot write its audit trail"), "{reason}");
     }
 }
@@ -386,14 +388,11 @@ async fn a_rejected_material_does_not_stop_later_changes() {
     let regions = Arc::new(LinkedRegions::start().await);
     let rejected = regions.replicated_key("AWS_KMS").await;
     let later = regions.replicated_key("AWS_KMS").await;
-    start_pulling(
-        &regions,
-        move |request| match request {
-            RegionRequest::Materials { key, .. } => key == rejected,
-            RegionRequest::MaterialBatch { wanted } => wanted.iter().any(|it| it.key == rejected),
-            _ => false,
-        },
-    );
+    start_pulling(&regions, move |request| match request {
+        RegionRequest::Materials { key, .. } => key == rejected,
+        RegionRequest::MaterialBatch { wanted } => wanted.iter().any(|it| it.key == rejected),
+        _ => false,
+    });
 
     let node = regions.replica.node();
     let state = eventually(|| Some(node.state()).filter(|state| state.key(&later).is_some()));

@@ -44,7 +44,11 @@ fn mac(trail: &TrailInner, bounds: Bounds, version: FileVersion, body: &[u8]) ->
 }
 
 /// Returns the index that this node has saved for this version of the segment.
-pub(super) fn load(trail: &TrailInner, bounds: Bounds, version: FileVersion) -> Option<SegmentIndex> {
+pub(super) fn load(
+    trail: &TrailInner,
+    bounds: Bounds,
+    version: FileVersion,
+) -> Option<SegmentIndex> {
     let mut bytes = vec![0; FILE_BYTES_MAX];
     let file = trail.files.open(&path(trail, bounds.0), false).ok()?;
     let length = file.read_at(0, &mut bytes).ok()?;

@@ -58,7 +58,11 @@ async fn write_two_segments(dir: &Path) {
         let trail = start(Arc::new(RealFiles), dir, 1, false);
         for time in first..first + RECORDS {
             let region = region();
-            drop(trail.append(&Record::service_event("RotateKey", Timestamp(time), &region, &[])).unwrap());
+            drop(
+                trail
+                    .append(&Record::service_event("RotateKey", Timestamp(time), &region, &[]))
+                    .unwrap(),
+            );
         }
         trail.close().await.unwrap();
     }
@@ -113,7 +117,10 @@ fn compression_saves_an_index_and_removes_one_without_a_segment() {
         write_two_segments(dir).await;
         std::fs::write(index(dir, 7), "left behind").unwrap();
         let trail = start(Arc::new(RealFiles), dir, 1, true);
-        let saved = || [1, 7, RECORDS + 1].map(|first| index(dir, first).metadata().is_ok_and(|it| it.len() > 0));
+        let saved = || {
+            [1, 7, RECORDS + 1]
+                .map(|first| index(dir, first).metadata().is_ok_and(|it| it.len() > 0))
+        };
         wait_until("the indexes", || saved() == [true, false, true]).await;
         trail.close().await.unwrap();
         assert_eq!(indexed_by_a_search(dir, 1).await, [false, false]);
