@@ -52,8 +52,6 @@ impl RegionVersion {
     pub const STS_ROOTS: Self = Self(18);
     /// A command removes a limited number of expired outcomes.
     pub const GRADUAL_EXPIRY: Self = Self(18);
-    /// A Region requests the materials of many keys at once.
-    pub const MATERIAL_BATCHES: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

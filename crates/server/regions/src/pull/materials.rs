@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use futures_util::future::join_all;
 use keyward_model::{KeyId, KeyMaterialId};
-use keyward_state::{KeyView, PeerRegion, RegionVersion, State, codec};
+use keyward_state::{KeyView, PeerRegion, State, codec};
 
 use super::{
     KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PullError, Puller,
@@ -42,7 +42,8 @@ impl<L: LocalRegion> Puller<L> {
             .filter_map(|view| wanted_of(view, state.materials_to_request(&peer.region, view)))
             .filter(|one| (1..=MATERIALS_PER_REQUEST).contains(&one.materials.len()))
             .collect();
-        let has_batches = peer.version >= RegionVersion::MATERIAL_BATCHES;
+        let empty = RegionRequest::MaterialBatch { wanted: Vec::new() };
+        let has_batches = codec::encode_for(peer.version, &empty).is_some();
         let limit = if has_batches { MATERIALS_PER_BATCH } else { IN_FLIGHT_MAX };
         let (mut fetched, mut rest) = (BTreeMap::new(), &wanted[..]);
         while rest.len() > 1 {
