@@ -63,6 +63,7 @@ impl Workload for EncryptWorkload {
 }
 
 /// Converts the status and the body of a response. `None` stands for a timeout.
+#[expect(clippy::result_large_err, reason = "`Workload::call` returns this type")]
 pub fn outcome(response: Option<std::io::Result<(u16, Vec<u8>)>>) -> Result<(), CallFailure> {
     let (code, message) = match response {
         None => (None, "the call timed out".to_owned()),

@@ -78,9 +78,13 @@ fn sender(
     let own = private_key(own)?;
     let public = DhP256HkdfSha256::sk_to_pk(&own);
     let mode = OpModeS::Auth((own, public));
-    let (encapped, context) =
-        hpke::setup_sender_with_rng(&mode, &public_key(to)?, info, &mut Rng(entropy))
-            .map_err(|_| HsmError::Crypto("HPKE set-up"))?;
+    let (encapped, context): (_, Sender) = hpke::setup_sender_with_rng::<_, _, DhP256HkdfSha256>(
+        &mode,
+        &public_key(to)?,
+        info,
+        &mut Rng(entropy),
+    )
+    .map_err(|_| HsmError::Crypto("HPKE set-up"))?;
     Ok((encapped.to_bytes().to_vec(), context))
 }
 

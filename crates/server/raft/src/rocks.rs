@@ -20,8 +20,8 @@ use keyward_state::{Batch, Change, Checkpoint, Install, RowVisitor, SnapshotRead
 use parking_lot::{Mutex, RwLock};
 use rocksdb::{
     BlockBasedOptions, BottommostLevelCompaction, Cache, ColumnFamily, ColumnFamilyDescriptor,
-    CompactOptions, DB, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, Direction, ErrorKind,
-    FlushOptions, IteratorMode, Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
+    CompactOptions, DB, DBRecoveryMode, DEFAULT_COLUMN_FAMILY_NAME, ErrorKind, FlushOptions,
+    Options, ReadOptions, ReadTier, WriteBatch, WriteOptions,
 };
 
 mod checksum;
@@ -126,16 +126,8 @@ struct Totals {
 impl Totals {
     /// Reads every row once. That also reveals damage now, and not at a later compaction.
     fn read<'a>(db: &DB, families: impl Iterator<Item = &'a str>) -> Result<Self, rocksdb::Error> {
-        let mut found = 0_u64;
-        for name in families.filter(|name| *name != DEFAULT_COLUMN_FAMILY_NAME) {
-            let Some(family) = db.cf_handle(name) else { continue };
-            let mut uncached = ReadOptions::default();
-            uncached.fill_cache(false);
-            for row in db.iterator_cf_opt(family, uncached, IteratorMode::Start) {
-                let (key, value) = row?;
-                found = found.wrapping_add(checksum::of_row(name, &key, &value));
-            }
-        }
+        let families: Vec<_> = families.filter(|it| *it != DEFAULT_COLUMN_FAMILY_NAME).collect();
+        let found = checksum::of_families(db, &families)?;
         let checksum = number(db, checksum::KEY)?;
         Ok(Self { checksum, writes: number(db, WRITES)?, rows_match: checksum == found })
     }
@@ -336,9 +328,7 @@ impl Store for RocksStore {
     fn scan(&self, table: Table, visit: RowVisitor<'_>) -> io::Result<()> {
         let db = self.shared.db.load_full();
         let family = family(&db, table)?;
-        let rows =
-            |from: &[u8]| db.iterator_cf(family, IteratorMode::From(from, Direction::Forward));
-        layout::scan(table, rows, visit)
+        layout::scan(table, db.raw_iterator_cf_opt(family, layout::uncached()), visit)
     }
 
     fn read_snapshot(&self, read: SnapshotReader<'_>) -> io::Result<()> {

@@ -120,9 +120,6 @@ impl StateMachineProgress {
 /// Reads the state, and its position in the log, from a store.
 pub(crate) fn load(store: &dyn Store) -> io::Result<(State, Position)> {
     let mut state = State::load(store)?;
-    // Sealed tokens are not kept in memory. Reading them once reveals damage now, not in a later
-    // call.
-    store.scan(Table::Tokens, &mut |_, _| Ok(()))?;
     let position: Position = match store.get(Table::Meta, APPLIED)? {
         Some(bytes) => wire::decode(&bytes).map_err(io::Error::other)?,
         None => (None, StoredMembership::default()),

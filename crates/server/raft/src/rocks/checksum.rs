@@ -8,12 +8,13 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use keyward_state::{Batch, Change, Table};
 use ring::digest::{Context, SHA256};
 use rocksdb::{DB, IteratorMode};
 
-use super::{family, other};
+use super::{family, layout, other};
 
 /// Key of the checksum, in the database's default column family.
 pub(super) const KEY: &[u8] = b"sum";
@@ -29,6 +30,35 @@ pub(super) fn of_row(family: &str, key: &[u8], value: &[u8]) -> u64 {
     let mut bytes = [0; 8];
     bytes.copy_from_slice(&context.finish().as_ref()[..8]);
     u64::from_le_bytes(bytes)
+}
+
+/// Reads all rows of these column families, and returns their checksum. A start waits for this, and
+/// most rows are keys or their tokens. So two threads take the families in turn.
+pub(super) fn of_families(db: &DB, names: &[&str]) -> Result<u64, rocksdb::Error> {
+    let next = AtomicUsize::new(0);
+    let work = || {
+        let mut sum = 0_u64;
+        while let Some(name) = names.get(next.fetch_add(1, Ordering::Relaxed)) {
+            let Some(family) = db.cf_handle(name) else { continue };
+            let mut rows = db.raw_iterator_cf_opt(family, layout::uncached());
+            rows.seek_to_first();
+            while let Some((key, value)) = rows.item() {
+                sum = sum.wrapping_add(of_row(name, key, value));
+                rows.next();
+            }
+            rows.status()?;
+        }
+        Ok(sum)
+    };
+    std::thread::scope(|scope| {
+        // If no thread can be started, this one reads everything.
+        let helper = std::thread::Builder::new().spawn_scoped(scope, work).ok();
+        let own: Result<u64, rocksdb::Error> = work();
+        let helped = helper.map_or(Ok(0), |helper| {
+            helper.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+        });
+        Ok(own?.wrapping_add(helped?))
+    })
 }
 
 /// Returns the checksum after `batch`, given the checksum `before` it.

@@ -9,6 +9,7 @@ use std::borrow::Cow;
 use std::io;
 
 use keyward_state::{Batch, Change, RegionVersion, RowVisitor, Table};
+use rocksdb::{DBRawIterator, ReadOptions};
 
 use super::other;
 
@@ -50,25 +51,30 @@ pub(super) fn batch(mut batch: Batch) -> Batch {
     batch
 }
 
-/// Calls `visit` with the rows of a table. `rows_from` iterates over its column family from a key.
-pub(super) fn scan<I>(
+/// Returns the options for reading many rows once, which would only push others out of the cache.
+pub(super) fn uncached() -> ReadOptions {
+    let mut options = ReadOptions::default();
+    options.fill_cache(false);
+    options
+}
+
+/// Calls `visit` with the rows of a table. `rows` iterates over its column family.
+pub(super) fn scan(
     table: Table,
-    rows_from: impl FnOnce(&[u8]) -> I,
+    mut rows: DBRawIterator<'_>,
     visit: RowVisitor<'_>,
-) -> io::Result<()>
-where
-    I: Iterator<Item = Result<(Box<[u8]>, Box<[u8]>), rocksdb::Error>>,
-{
+) -> io::Result<()> {
     let prefix = key(table, &[]);
-    for row in rows_from(&prefix) {
-        let (key, value) = row.map_err(other)?;
+    rows.seek(&prefix);
+    while let Some((key, value)) = rows.item() {
         match key.strip_prefix(&*prefix) {
             Some([SHARED, ..]) if table == Table::Meta => break,
-            Some(key) => visit(key, &value)?,
+            Some(key) => visit(key, value)?,
             None => break,
         }
+        rows.next();
     }
-    Ok(())
+    rows.status().map_err(other)
 }
 
 #[cfg(test)]

@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 
 use keyward_state::{RowVisitor, StoreSnapshot, Table};
-use rocksdb::{DB, Direction, IteratorMode, Options, ReadOptions, Snapshot};
+use rocksdb::{DB, Options, Snapshot};
 
 use super::repair::{Survey, read_only};
 use super::{
@@ -31,20 +31,11 @@ impl StoreSnapshot for RocksSnapshot<'_> {
     }
 
     fn scan(&self, table: Table, visit: RowVisitor<'_>) -> io::Result<()> {
-        let mut uncached = ReadOptions::default();
-        uncached.fill_cache(false);
         let family = match family(self.db, table) {
             Err(_) if self.may_lack_tables => return Ok(()),
             family => family?,
         };
-        let rows = |from: &[u8]| {
-            self.rows.iterator_cf_opt(
-                family,
-                uncached,
-                IteratorMode::From(from, Direction::Forward),
-            )
-        };
-        layout::scan(table, rows, visit)
+        layout::scan(table, self.rows.raw_iterator_cf_opt(family, layout::uncached()), visit)
     }
 }
 
