@@ -41,3 +41,28 @@ def test_each_way_to_name_a_key_or_a_principal_is_found(binary, compress):
         ]:
             lines = dev.run(f"audit query --output json {options}").stdout.splitlines()
             assert list(dict.fromkeys(json.loads(line)["eventName"] for line in lines)) == events, options
+
+
+def test_a_node_keeps_its_indexes_across_a_restart_and_they_are_not_taken_for_logs(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        [config] = regions.data.rglob("keyward.toml")
+        settings = "[audit]\nsegment_bytes = 100000\ncompress = false\n\n"
+        config.write_text(re.sub(r"\[audit\][^[]*", settings, config.read_text()))
+        regions.restart()
+        dev, trail = Person(regions, regions.env[REGION]), config.parent / "data/audit"
+        credentials = {"AccessKeyId": "AWS_ACCESS_KEY_ID", "SecretAccessKey": "AWS_SECRET_ACCESS_KEY"}
+        kms = dev.aws("kms", {name: dev.env[variable] for name, variable in credentials.items()})
+        for _ in range(300):
+            kms.generate_random(NumberOfBytes=1)
+
+        def indexes_after_a_search():
+            assert not dev.run(f"audit query --key-id {uuid.uuid4()}").stdout
+            return {(file.name, file.stat().st_mtime_ns) for file in trail.glob("index-*")}
+
+        saved = indexes_after_a_search()
+        regions.restart()
+        assert len(saved) >= 2 and saved <= indexes_after_a_search()
+        regions._stop()
+        assert not (trail / "audit.ring").exists()
+        fit = dev.run(f"quota fit --output json --throttled-max 100% {trail}", status=None)
+        assert json.loads(fit.stdout)["Calls"] >= 300 and "index-" not in fit.stdout + fit.stderr

@@ -20,6 +20,8 @@ use crate::trail::TrailInner;
 pub(crate) type IndexMac = Arc<dyn Fn(&[u8]) -> Option<[u8; 32]> + Send + Sync>;
 
 const PREFIX: &str = "index-";
+/// `keyward quota fit` takes a file without an extension for a log.
+const SUFFIX: &str = ".bin";
 /// Another number makes every index invalid. Raise it when the layout or the choice of names changes.
 const FORMAT: u64 = 1;
 const FILE_BYTES_MAX: usize = 32 + size_of::<Names>() + 128;
@@ -27,7 +29,7 @@ const FILE_BYTES_MAX: usize = 32 + size_of::<Names>() + 128;
 const SEGMENT_BYTES_MIN: u64 = 64 * 1024;
 
 fn path(trail: &TrailInner, first: u64) -> PathBuf {
-    trail.config.dir.join(format!("{PREFIX}{first:020}"))
+    trail.config.dir.join(format!("{PREFIX}{first:020}{SUFFIX}"))
 }
 
 fn mac(trail: &TrailInner, bounds: Bounds, version: FileVersion, body: &[u8]) -> Option<[u8; 32]> {
@@ -94,7 +96,9 @@ pub(crate) fn update_files(trail: &TrailInner, names: &[String]) {
     let all = trail.indexes.lock().clone();
     all.iter().for_each(|(bounds, index)| save(trail, *bounds, index));
     let segments = segment::first_sequences(names);
-    let indexed = names.iter().filter_map(|name| name.strip_prefix(PREFIX)?.parse().ok());
+    let indexed = names
+        .iter()
+        .filter_map(|name| name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok());
     for first in indexed.filter(|first| segments.binary_search(first).is_err()) {
         // The next round tries again.
         let _ = trail.files.remove(&path(trail, first));

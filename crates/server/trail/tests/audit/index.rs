@@ -69,7 +69,7 @@ async fn write_two_segments(dir: &Path) {
 }
 
 fn index(dir: &Path, first: i64) -> PathBuf {
-    dir.join(format!("index-{first:020}"))
+    dir.join(format!("index-{first:020}.bin"))
 }
 
 /// Starts the trail, and searches for the last record. Returns which of the two segments it had to index anew.
