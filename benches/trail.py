@@ -35,7 +35,7 @@ def measure(site: Any) -> list[bool]:
 
     first = seconds(f"--key-id={uuid.uuid4()}")
     later = max(seconds(f"--key-id={uuid.uuid4()}"), seconds(f"--principal=arn:aws:iam::{support.ACCOUNT}:user/x"))
-    whole = seconds("--event=Absent")
+    whole = seconds("--event=DeleteCustomKeyStore")
     site.regions.restart()
     cold = seconds(f"--key-id={uuid.uuid4()}")
     searches = [("the first search for a key", first), ("later searches for a key or a principal", later)]
