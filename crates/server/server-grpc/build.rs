@@ -26,7 +26,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     let (mut code, mut routes, mut secrets) = (String::new(), String::new(), Vec::new());
     for service in pool.services().filter(|it| !OTHERS.contains(&it.name())) {
         let path = format!("v1::{}_server::{}", service.name().to_snake_case(), service.name());
-        writeln!(code, "#[tonic::async_trait] impl {path} for Adapters {{")?;
+        writeln!(code, "impl {path} for Adapters {{")?;
         for method in service.methods() {
             code += &adapter(&method, service.name() == "JoinService");
             secrets.extend(declared(&method, "secret"));
@@ -55,18 +55,34 @@ fn declared(method: &MethodDescriptor, list: &str) -> Vec<String> {
     values.as_list().into_iter().flatten().filter_map(|it| it.as_str().map(str::to_owned)).collect()
 }
 
+/// Returns the trait's method, in the form that `async_trait` gives it. Its future comes from an inner function,
+/// because the compiler cannot cache proofs of `Send` under the method's bounds. Each takes it most of a second.
 fn adapter(method: &MethodDescriptor, is_of_invited: bool) -> String {
     let (rpc, name) = (method.name(), method.name().to_snake_case());
-    let (request, response) = (method.input(), method.output());
-    let head = format!("async fn {name}(&self, request: Request<v1::{}>)", request.name());
-    if method.is_server_streaming() {
+    let request = format!("request: Request<v1::{}>", method.input().name());
+    let mut response = format!("v1::{}", method.output().name());
+    let (stream, body) = if method.is_server_streaming() {
+        response = format!("Pieces<{response}>");
         // Its handler calls the pipeline itself, before the stream begins.
-        return format!(
-            "type {rpc}Stream = Pieces<v1::{}>;
-            {head} -> RpcResult<Self::{rpc}Stream> {{ self.0.{name}(request).await }}\n",
-            response.name()
-        );
-    }
+        (format!("type {rpc}Stream = {response};"), format!("handlers.{name}(request).await"))
+    } else {
+        (String::new(), unary_body(method, is_of_invited))
+    };
+    format!(
+        "{stream}
+        fn {name}<'own, 'call>(&'own self, {request}) -> BoxFuture<'call, RpcResult<{response}>>
+        where 'own: 'call, Self: 'call {{
+            fn serve(handlers: &Handlers, {request}) -> BoxFuture<'_, RpcResult<{response}>> {{
+                Box::pin(async move {{ {body} }})
+            }}
+            serve(&self.0, request)
+        }}\n"
+    )
+}
+
+fn unary_body(method: &MethodDescriptor, is_of_invited: bool) -> String {
+    let (name, request, response) =
+        (method.name().to_snake_case(), method.input(), method.output());
     let recorded: String = declared(method, "recorded").iter().map(|it| parameter(it)).collect();
     let secrets = declared(method, "secret").into_iter();
     let wipe: String =
@@ -76,15 +92,12 @@ fn adapter(method: &MethodDescriptor, is_of_invited: bool) -> String {
     let r = if request.fields().len() == 0 { "" } else { "r" };
     let filled = if response.fields().len() == 0 { ".map(|()| Default::default())" } else { "" };
     format!(
-        "{head} -> RpcResult<v1::{}> {{
-            let mut request = request;
-            let r = request.get_ref();
-            let handler = |call| async move {{ self.0.{name}(call, {r}).await{filled} }};
-            let response = self.0.{serve}(&request, parameters::present([{recorded}]), handler).await;
-            {wipe}
-            response
-        }}\n",
-        response.name()
+        "let mut request = request;
+        let r = request.get_ref();
+        let handler = |call| async move {{ handlers.{name}(call, {r}).await{filled} }};
+        let response = handlers.{serve}(&request, parameters::present([{recorded}]), handler).await;
+        {wipe}
+        response"
     )
 }
 

@@ -32,6 +32,7 @@ pub(crate) type Pieces<T> = Pin<Box<dyn Stream<Item = Result<T, Status>> + Send>
     reason = "all adapters have one shape"
 )]
 mod generated {
+    use keyward_env::BoxFuture;
     use keyward_proto::v1;
     use zeroize::Zeroize;
 
