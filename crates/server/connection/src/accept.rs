@@ -165,6 +165,22 @@ impl Terminator {
                 return None;
             }
         }
+        // A client's first connection and a balancer's health check never wait.
+        if mode != TlsMode::Mutual
+            && header != Header::Local
+            && self.limits().of_address(peer.ip()).is_connected()
+            && in_time(deadline, &mut pending, async {
+                self.backlog.pass().await;
+                io::Result::Ok(())
+            })
+            .await
+            .is_err()
+        {
+            let why = "this node is overloaded, and the client has other connections: send fewer \
+                       calls at once, or add nodes";
+            record_rejection("too_many_handshakes", &why, peer);
+            return None;
+        }
         let (stream, info) =
             match in_time(deadline, &mut pending, self.handshake(mode, socket, peer)).await {
                 Ok(accepted) => accepted,

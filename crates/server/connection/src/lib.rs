@@ -20,9 +20,10 @@
 //! * `trust.rs` has the trusted authorities, and `verifier.rs` checks certificates against them.
 //! * `identity.rs` reads the identity from a certificate.
 //! * `limits.rs` limits the connections and the memory of each client, as `settings.rs` says.
-//!   `identities.rs` finds what a client uses.
+//!   `identities.rs` finds what a client uses. `backlog.rs` holds back handshakes under overload.
 
 mod accept;
+mod backlog;
 mod bootstrap;
 mod connection;
 mod connector;

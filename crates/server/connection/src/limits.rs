@@ -282,6 +282,11 @@ impl IdentityLimits {
         reservation.grow_to(amount).then_some(reservation)
     }
 
+    /// Returns whether the identity has a connection open.
+    pub(crate) fn is_connected(&self) -> bool {
+        self.used[Resource::Connections as usize].load(Ordering::Relaxed) > 0
+    }
+
     /// Returns whether more than half of the limit is in use.
     pub fn is_half_used(&self, resource: Resource) -> bool {
         self.used[resource as usize].load(Ordering::Relaxed) > resource.max(&self.max) / 2

@@ -22,6 +22,7 @@ use super::connector::{connect, connector};
 use super::files::{TlsError, TlsFiles, tls_error};
 use super::trust::{OutsideVerifier, RegionAuthorities, TrustedAuthorities};
 use super::verifier::{CertificateVerifier, HandshakeClock};
+use crate::backlog::Backlog;
 use crate::limits::ConnectionLimits;
 use crate::proxies::Proxies;
 use crate::server_certificate::{ServerCertificate, server_only_acceptor};
@@ -40,6 +41,7 @@ pub struct Terminator {
     pub(super) bootstrap: Arc<ArcSwapOption<crate::BootstrapResponder>>,
     /// What clients use on all listeners together.
     limits: ConnectionLimits,
+    pub(super) backlog: Arc<Backlog>,
     /// How often the files were replaced.
     replacements: Arc<AtomicU64>,
 }
@@ -148,6 +150,7 @@ impl Terminator {
             proxies: Arc::default(),
             bootstrap: Arc::default(),
             limits: ConnectionLimits::default(),
+            backlog: Arc::default(),
             replacements: Arc::default(),
         })
     }
