@@ -94,6 +94,9 @@ pub struct PullRequest {
     /// Whether the material of a rotation, although applied, still waits for its backup there.
     #[serde(with = "codec::Since::<11>")]
     pub awaits_backup: bool,
+    /// Whether to leave out the keys. Such a page reaches much further into the feed.
+    #[serde(with = "codec::Since::<18>")]
+    pub without_keys: bool,
 }
 
 /// The response to a [`RegionRequest`].
@@ -300,6 +303,7 @@ mod tests {
             limit: 9,
             history: [1; 16],
             awaits_backup: true,
+            without_keys: true,
         };
         let page = FeedPage {
             history: [1; 16],

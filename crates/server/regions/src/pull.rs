@@ -4,6 +4,7 @@ mod comparison;
 mod known_bugs;
 mod look_ahead;
 mod materials;
+mod next_page;
 mod secrets;
 mod serve;
 
@@ -184,6 +185,7 @@ struct Puller<L: LocalRegion> {
     announced: Vec<u8>,
     scan: FeedScan,
     ahead: look_ahead::LookAhead,
+    next: Option<next_page::NextPage>,
     renewal: RenewalPass,
     pass: Option<comparison::Pass>,
 }
@@ -228,6 +230,7 @@ pub async fn pull<L: LocalRegion>(
         announced: Vec::new(),
         scan: FeedScan::default(),
         ahead: look_ahead::LookAhead::default(),
+        next: None,
         renewal: RenewalPass::default(),
         pass: None,
     };
@@ -256,6 +259,7 @@ pub async fn pull<L: LocalRegion>(
         match attempt.await {
             Ok(()) => retry_delay = RETRY_DELAY,
             Err(error) => {
+                puller.next = None;
                 // A change with an unknown outcome may be applied and not fenced.
                 fenced = !matches!(error, PullError::ApplyFailed(_)) && fenced;
                 tracing::debug!(region = %puller.region, %error, "a pull failed; retrying");
@@ -296,40 +300,30 @@ impl<L: LocalRegion> Puller<L> {
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
         let (applied, history) = (peer.cursor, state.history_id());
         let awaits_backup = state.holds_up_rotation_of(&peer.region);
-        PullRequest { applied, after, wait_ms, limit: PAGE_CHANGES_MAX, history, awaits_backup }
+        let (limit, without_keys) = (PAGE_CHANGES_MAX, false);
+        PullRequest { applied, after, wait_ms, limit, history, awaits_backup, without_keys }
     }
 
     /// Requests a page of changes. Returns it with the version of the link.
     async fn read_page(
         &mut self,
         peer: &Arc<PeerRegion>,
-        after: Option<Cursor>,
+        request: PullRequest,
     ) -> Result<(FeedPage, RegionVersion), PullError> {
-        let request = RegionRequest::Pull(self.pull_request(peer, after));
         let (own, timeout) = (self.local.state().version(), LONG_POLL_TIMEOUT + RESPONSE_TIMEOUT);
-        let (page, version) = match self.call_up_to(own, peer, &request, timeout).await? {
-            (RegionResponse::Page(page), version) => (page, version),
-            _ => return Err(unexpected()),
-        };
-        let changes = page.views.len()
-            + page.principals.len()
-            + page.authorities.len()
-            + page.access_keys.len()
-            + page.entities.len();
-        if changes > PAGE_CHANGES_MAX as usize {
-            return Err(PullError::Failed(format!(
-                "the peer Region sent {changes} changes at once: at most {PAGE_CHANGES_MAX} are \
-                 allowed"
-            )));
-        }
-        Ok((page, version))
+        let (response, version) =
+            self.call_up_to(own, peer, &RegionRequest::Pull(request), timeout).await?;
+        Ok((page_in(response)?, version))
     }
 
     /// Requests a page of changes and applies it.
     async fn pull_once(&mut self, peer: &Arc<PeerRegion>) -> Result<(), PullError> {
         let applied = peer.cursor;
         let after = self.scan.after;
-        let (page, version) = self.read_page(peer, after).await?;
+        let (page, version) = match self.next.take().and_then(|next| next.page_for(peer, after)) {
+            Some(page) => (page, peer.version),
+            None => self.read_page(peer, self.pull_request(peer, after)).await?,
+        };
         // If the Region's authority was replaced since the request, a removed node may have
         // responded.
         let state = self.local.state();
@@ -374,7 +368,7 @@ impl<L: LocalRegion> Puller<L> {
                 };
                 self.call(peer, &RegionRequest::Pull(early), RESPONSE_TIMEOUT).await?;
             }
-            applied_page = self.apply_page(peer, &page, version).await;
+            applied_page = self.apply_and_read_on(peer, &page, version).await;
         }
         // A change that cannot be applied must not let signing keys run out.
         let can_renew = version >= RegionVersion::GUARDS
@@ -577,6 +571,21 @@ async fn disable_closed(local: &impl LocalRegion, keys: &[KeyId]) -> Result<(), 
         local.change(command).await.map_err(PullError::ApplyFailed)?;
     }
     Ok(())
+}
+
+fn page_in(response: RegionResponse) -> Result<FeedPage, PullError> {
+    let RegionResponse::Page(page) = response else { return Err(unexpected()) };
+    let changes = page.views.len()
+        + page.principals.len()
+        + page.authorities.len()
+        + page.access_keys.len()
+        + page.entities.len();
+    if changes > PAGE_CHANGES_MAX as usize {
+        return Err(PullError::Failed(format!(
+            "the peer Region sent {changes} changes at once: at most {PAGE_CHANGES_MAX} are allowed"
+        )));
+    }
+    Ok(page)
 }
 
 fn unexpected() -> PullError {

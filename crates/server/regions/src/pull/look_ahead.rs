@@ -6,7 +6,7 @@ use std::sync::Arc;
 use keyward_state::{Command, Cursor, PeerRegion};
 
 use super::{LocalRegion, PullError, Puller, ValidChanges};
-use crate::messages::FeedPage;
+use crate::messages::{FeedPage, PullRequest};
 
 /// A page that needs this many materials is worth a look ahead.
 const BULK_MATERIALS: usize = 32;
@@ -43,7 +43,9 @@ impl<L: LocalRegion> Puller<L> {
         }
         let mut after = known.unwrap_or(first.end);
         while after.index < first.head && self.local.leads() {
-            let (page, version) = self.read_page(peer, Some(after)).await?;
+            let request =
+                PullRequest { without_keys: true, ..self.pull_request(peer, Some(after)) };
+            let (page, version) = self.read_page(peer, request).await?;
             let state = self.local.state();
             let is_same_link = state.peer_region(&self.region).is_some_and(|it| it == peer);
             let is_same_feed = (page.history, &page.ca_certificate, version)

@@ -14,6 +14,8 @@ use crate::messages::{FeedPage, PullRequest, RegionResponse, encode};
 
 /// A page ends with the change that makes it at least this large, in bytes. At 1 Mbit/s, that is a second.
 const PAGE_BYTES: usize = 128 * 1024;
+/// The most rows of the feed that are read for one page, with the keys that it leaves out.
+const ROWS_READ_MAX: usize = 16_384;
 
 /// Returns the next page of the feed, as the Region `reader` may see it.
 fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64) -> FeedPage {
@@ -47,7 +49,13 @@ fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64)
             .collect(),
     };
     let limit = request.limit.clamp(1, PAGE_CHANGES_MAX) as usize;
-    let rows: Vec<_> = state.feed_after(from.index).take(limit).collect();
+    let is_passed = |row: &FeedEntry<'_>| request.without_keys && matches!(row, FeedEntry::Key(_));
+    let mut changes = 0;
+    let rows = state.feed_after(from.index).take(ROWS_READ_MAX).take_while(|row| {
+        changes += usize::from(!is_passed(row));
+        changes <= limit
+    });
+    let rows: Vec<_> = rows.collect();
     let skipped = usize::from(on(Bug::PageSkips) && rows.len() > 1);
     let mut bytes = 0;
     for row in &rows[skipped..] {
@@ -56,7 +64,7 @@ fn feed_page(state: &State, reader: &Region, request: &PullRequest, now_ms: i64)
         }
         match row {
             // A Region gets only the keys that are replicated to it.
-            FeedEntry::Key(row) if row.is_visible_to(reader) => {
+            FeedEntry::Key(row) if !request.without_keys && row.is_visible_to(reader) => {
                 let view = state.view_of(&row.key).map(sabotage_sent_view);
                 bytes += view.as_ref().map_or(0, |view| encode(view).len());
                 page.views.extend(view);

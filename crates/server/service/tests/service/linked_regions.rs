@@ -198,6 +198,7 @@ async fn a_link_of_an_earlier_version_gets_no_row_that_it_cannot_decode() {
     let arns = [first, second, "arn:aws:iam::111122223333:oidc-provider/issuer.example".to_owned()];
     let pull = PullRequest {
         awaits_backup: false,
+        without_keys: false,
         applied: Cursor::default(),
         after: None,
         wait_ms: 0,
@@ -302,6 +303,7 @@ async fn a_leader_without_a_lease_serves_neither_the_feed_nor_key_material() {
     let materials = regions.materials_request(regions.replicated_key("AWS_KMS").await);
     let feed = PullRequest {
         awaits_backup: false,
+        without_keys: false,
         applied: Cursor::default(),
         after: None,
         wait_ms: 0,
