@@ -95,8 +95,10 @@ def main() -> None:
         for name, options in LOADS.items():
             report(name, "; ".join(map(shown, ratios(nodes, partial(Node.cost, options=options)))))
         [rates] = ratios(nodes[:2], Node.rate_in_token)
-        report("rate with a key in SoftHSM", shown(rates))
+        is_met = report("rate with a key in SoftHSM", shown(rates), "at least 0.55", statistics.median(rates) >= 0.55)
     figures.finish()
+    if not is_met:
+        sys.exit("error: a limit is not met")
 
 
 if __name__ == "__main__":

@@ -183,7 +183,7 @@ def report(name: str, value: str, limit: str = "", is_met: bool = True) -> bool:
     limit = limit and f"{limit}: {'met' if is_met else 'NOT MET'}"
     figures.append(name, value, limit)
     print(f"{name}: {value}" + (f"; limit {limit}" if limit else ""), flush=True)
-    return is_met or not limit
+    return is_met
 
 
 def parse_arguments() -> argparse.Namespace:

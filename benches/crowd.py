@@ -70,9 +70,8 @@ async def main(key: str) -> None:
         counts = await crowd.offer(3 * capacity, slows_down)
         share, late = counts["OK"] / SECONDS / capacity, counts["DEADLINE_EXCEEDED"] / counts.total()
         shown = f"{share:.0%} of {capacity:.0f}/s; {late:.0%} of calls time out"
-        met.append(
-            report(f"Encrypt from a Python client that {kind}", shown, "80%" if slows_down else "", share >= 0.8)
-        )
+        least = 0.8 if slows_down else 0.3
+        met.append(report(f"Encrypt from a Python client that {kind}", shown, f"{least:.0%}", share >= least))
     if crowd.abandoned:
         print(f"warning: gRPC's library did not end {crowd.abandoned} calls at their deadline", file=sys.stderr)
     sys.stdout.flush()

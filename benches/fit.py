@@ -38,7 +38,7 @@ def measure_reading(binary: str, directory: Path) -> list[bool]:
         usage = os.wait4(process.pid, 0)[2]
     rate, megabytes = RECORDS / (usage.ru_utime + usage.ru_stime), usage.ru_maxrss * 1024 / 1e6
     return [
-        report("records in a second of CPU time", f"{rate:,.0f}"),
+        report("records in a second of CPU time", f"{rate:,.0f}", "at least 100,000", rate >= 100_000),
         report("memory for ten million records", f"{megabytes:.0f} MB", "300 MB", megabytes < 300),
     ]
 

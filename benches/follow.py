@@ -121,7 +121,7 @@ def measure(binary: str, keys: int) -> list[bool]:
         shown = f"{after:.1f} ms; without a job {before:.1f} ms"
         met.append(report(f"CreateKey, {name}", shown, "100 ms more", after - before <= 100))
     share = ruled.rate / base.rate
-    report(f"CreateKey, {CLIENTS} clients", f"{ruled.rate:.0f}/s; {share:.2f} x")
+    met.append(report(f"CreateKey, {CLIENTS} clients", f"{ruled.rate:.0f}/s; {share:.2f} x", "0.35 x", share >= 0.35))
     met.append(report("Encrypt, CPU time of the nodes", f"{encrypt:.2f} x", "1.1 x", encrypt <= 1.1))
     for name, unit, before, after in zip(["CPU time", "stored"], ["ms", "bytes"], few, many, strict=True):
         shown = f"{after:.0f} {unit}; {after / before:.2f} x that with a tenth of the keys"

@@ -28,8 +28,8 @@ CHEAP_CALLS = {
     "Encrypt in AWS's protocol": f"encrypt {AWS}",
     "UpdateKeyDescription": "update-key-description",
 }
-# These loads keep most of the node's capacity. The others are only reported.
-WITH_LIMIT = ["Sign with RSA", "UpdateKeyDescription"]
+# Other loads must keep 80 % of the node's capacity. Calls in AWS's protocol time out in the client's pool.
+SHARES_MIN = {"Sign with ECC_NIST_P521": 0.5, "Encrypt": 0.4, "Encrypt in AWS's protocol": 0}
 BUSY_LOOPS, BUSY_LOOPS_FOR_PYTHON = 6, 40
 
 
@@ -81,8 +81,8 @@ def measure_overload(site: Any, name: str, load: str) -> bool:
 
     capacity = goodput()
     share = goodput(f"--rate={3 * capacity:.0f}", "--timeout=1", "--warm-up=2s") / capacity
-    limit = "80%" if name.startswith(tuple(WITH_LIMIT)) else ""
-    return report(f"{name} at three times capacity", f"{share:.0%} of {capacity:.0f}/s", limit, share >= 0.8)
+    least, shown = SHARES_MIN.get(name, 0.8), f"{share:.0%} of {capacity:.0f}/s"
+    return report(f"{name} at three times capacity", shown, f"{least:.0%}" if least else "", share >= least)
 
 
 @contextlib.contextmanager

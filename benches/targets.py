@@ -123,7 +123,7 @@ TARGETS = [
     Target(
         "trail",
         "the first search after a restart",
-        "A search in a million audit records takes at most 0.5 seconds, also right after a restart.",
+        "After a restart, the first search in a million audit records takes at most 1.5 times as long as later ones.",
     ),
     Target(
         "kubernetes",

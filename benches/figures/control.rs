@@ -9,7 +9,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_load::percentile;
 
 use crate::loads::{closed_loop, count_calls, load_target, measure, open_loop};
-use crate::report::figure;
+use crate::report::{Verdict, figure, figure_with_limit};
 use crate::servers::{format_ratio, median, process_cpu_time, ratio, report_ratio_interval};
 use crate::support::{Region, create_key};
 
@@ -21,6 +21,8 @@ const ENTRY_BYTES: usize = 1024;
 const CHANGE_RATE: f64 = 100.0;
 /// The rate of calls with other keys, per second.
 const CALL_RATE: f64 = 2000.0;
+/// The lowest ratio of changes to syncs.
+const CHANGES_PER_SYNC_MIN: f64 = 0.12;
 /// The highest ratio of the 99th percentiles with and without changes.
 const INTERFERENCE_MAX: f64 = 1.5;
 
@@ -58,7 +60,13 @@ pub async fn compare_changes_with_disk() {
     let (one_per_sync, many_per_sync) = (ratio(&one_client, &syncs), ratio(&many_clients, &syncs));
     figure("syncs of the disk", &format!("{:.0}/s", median(syncs)));
     figure("CreateKey, 1 client", &format!("{:.0}/s", median(one_client)));
-    figure("1 client, compared with the syncs", &format_ratio(one_per_sync));
+    let (_, low, high) = one_per_sync;
+    figure_with_limit(
+        "1 client, compared with the syncs",
+        &format_ratio(one_per_sync),
+        &format!("at least {CHANGES_PER_SYNC_MIN}"),
+        Verdict::at_least(low, high, CHANGES_PER_SYNC_MIN),
+    );
     figure("CreateKey, 64 clients", &format!("{:.0}/s", median(many_clients)));
     figure("64 clients, compared with the syncs", &format_ratio(many_per_sync));
 }

@@ -26,6 +26,8 @@ const FACTOR: usize = 10;
 const KEYS_PER_GRANT: usize = 10;
 const KEYS_PER_PRINCIPAL: usize = 100;
 const CPU_RATIO_MAX: f64 = 1.2;
+/// The same for short windows, which begin with cold caches.
+const WINDOW_RATIO_MAX: f64 = 1.6;
 const WINDOW_CALLS: usize = 10_000;
 /// A node reports usage and the last uses of keys once a minute.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
@@ -80,7 +82,7 @@ pub async fn compare_with_a_tenth(large: &Region, endpoint: &str, keys: &[String
     println!("CPU time of a call in µs: {:.1?}", costs.clone().map(median));
     for (name, at) in [("a tenth in use", 1), ("all in use", 2)] {
         let name = format!("ten times the size, {name}: CPU time");
-        report_ratio(&name, ratio(&costs[at], &costs[0]), None);
+        report_ratio(&name, ratio(&costs[at], &costs[0]), Some(WINDOW_RATIO_MAX));
     }
     // A median leaves out the windows with a report. The large node has had twice the calls.
     let whole = large_cpu / 2.0 / usual_cpu;

@@ -15,7 +15,7 @@ use keyward_pkcs11::STORE_TOKEN_THREADS;
 use keyward_proto::v1;
 
 use crate::loads::{count_calls, load_target, measure, measure_window, open_loop};
-use crate::report::figure;
+use crate::report::{Verdict, figure, figure_with_limit};
 use crate::report_failed_calls;
 use crate::servers::{format_ratio, median, ratio, report_ratio_interval};
 use crate::support::{Region, create_key, encrypt, wait_until};
@@ -28,6 +28,8 @@ const PATIENCE: Duration = Duration::from_secs(60);
 /// The rates of calls with an ordinary key and with a key in the store, per second.
 const ORDINARY_RATE: f64 = 2000.0;
 const STORE_RATE: f64 = 500.0;
+/// The lowest ratio of a node's rate to that of plain PKCS#11 calls.
+const RATE_RATIO_MIN: f64 = 0.25;
 /// The highest ratio of the 99th percentiles while the token hangs and while it works.
 const P99_RATIO_MAX: f64 = 1.5;
 
@@ -166,7 +168,12 @@ impl Bench {
         figure("the driver without a node", &rate(driver));
         figure("the driver, compared with direct calls", &format_ratio(driver_ratio));
         figure("Encrypt, key in the store", &rate(node));
-        figure("Encrypt, compared with direct calls", &format_ratio(node_ratio));
+        figure_with_limit(
+            "Encrypt, compared with direct calls",
+            &format_ratio(node_ratio),
+            &format!("at least {RATE_RATIO_MIN}"),
+            Verdict::at_least(node_ratio.1, node_ratio.2, RATE_RATIO_MIN),
+        );
         figure("the node's CPU time for such an Encrypt", &format!("{:.0} µs", median(cpu)));
         figure("Encrypt, ordinary key", &rate(ordinary));
     }

@@ -73,11 +73,11 @@ pub async fn measure_ratios() -> bool {
     // The index of a window, the index of its baseline, and the highest ratio.
     let limits = [
         (2, 0, Some(1.1)),
-        (3, 0, None),
-        (4, 0, None),
+        (3, 0, Some(1.6)),
+        (4, 0, Some(1.6)),
         (5, 1, Some(1.6)),
         (6, 0, Some(1.0)),
-        (7, 0, None),
+        (7, 0, Some(0.8)),
         (8, 0, None),
         (9, 0, None),
     ];

@@ -2,11 +2,14 @@
 //! without. Of two echo servers, one hashes and writes as many bytes as a record has. All get the same
 //! load in turn.
 
-use crate::report::figure;
+use crate::report::{Verdict, figure, figure_with_limit};
 use crate::servers::{
     BenchServer, ServerKind, WINDOWS, difference, format_difference, median, ratio,
 };
 use crate::support::{Region, create_key, encrypt};
+
+/// The highest share of the audit record in the CPU time of an Encrypt.
+const SHARE_MAX: f64 = 0.25;
 
 /// Measures rounds of one window for each server.
 pub async fn measure_audit_cost() {
@@ -38,10 +41,12 @@ pub async fn measure_audit_cost() {
     let share = |more: &[f64], less: &[f64]| {
         let extra: Vec<_> = more.iter().zip(less).map(|(more, less)| more - less).collect();
         let (middle, low, high) = ratio(&extra, &with);
-        format!("{:.0} % ({:.0} to {:.0})", 100.0 * middle, 100.0 * low, 100.0 * high)
+        let text = format!("{:.0} % ({:.0} to {:.0})", 100.0 * middle, 100.0 * low, 100.0 * high);
+        (text, Verdict::at_most(low, high, SHARE_MAX))
     };
-    figure("the record's share of an Encrypt", &share(&with, &without));
-    figure("the floor of that share", &share(&floor, &echo));
+    let ((text, verdict), limit) = (share(&with, &without), format!("{} %", 100.0 * SHARE_MAX));
+    figure_with_limit("the record's share of an Encrypt", &text, &limit, verdict);
+    figure("the floor of that share", &share(&floor, &echo).0);
     let [without, with] = latencies.map(median);
     figure("latency, one in flight", &format!("{with:.0} µs; without a trail {without:.0} µs"));
 }

@@ -42,7 +42,7 @@ struct SignCase<'a> {
     /// Signs [`MESSAGE`] with aws-lc-rs and a parsed key.
     library_call: &'a (dyn Fn() + Sync),
     /// The highest ratio of the server's CPU time per call, minus an echo, to the library's.
-    ratio_max: Option<f64>,
+    ratio_max: f64,
 }
 
 /// Measures Sign with each key spec, then Encrypt during key generation.
@@ -57,7 +57,7 @@ pub async fn measure_sign_and_key_generation() {
             library_call: &|| {
                 black_box(ecdsa.sign(&random, &MESSAGE).expect("a signature"));
             },
-            ratio_max: Some(1.3),
+            ratio_max: 1.3,
         },
         SignCase {
             spec: "RSA_2048",
@@ -67,7 +67,7 @@ pub async fn measure_sign_and_key_generation() {
                 rsa.sign(&RSA_PKCS1_SHA256, &random, &MESSAGE, &mut signature).expect("signed");
                 black_box(signature);
             },
-            ratio_max: None,
+            ratio_max: 1.4,
         },
     ];
     println!(
@@ -144,7 +144,7 @@ async fn measure_sign(case: &SignCase<'_>) {
         median(library.clone())
     );
     for (part, costs, limit) in
-        [("whole call", whole, None), ("minus an echo", net, case.ratio_max)]
+        [("whole call", whole, None), ("minus an echo", net, Some(case.ratio_max))]
     {
         report_ratio(&format!("{}, {part}", case.spec), ratio(&costs, &library), limit);
     }
