@@ -59,6 +59,8 @@ def kms_changes(owner, account, key, alias):
     values = MEMBERS | dict.fromkeys(["KeyId", "TargetKeyId", "DestinationKeyId"], key)
     context = {mark(f"{owner}contextname"): mark(f"{owner}context")}
     values |= {it: mark(owner + it) for it in ["Description", "Name", "CustomKeyStoreName", "NewCustomKeyStoreName"]}
+    values |= {it: mark(owner + it) for it in ["ObjectId", "ClientName"]}
+    values |= {"Attributes": {"Name": mark(f"{owner}objectname")}, "Content": mark(f"{owner}content").encode()}
     values |= dict.fromkeys(["GranteePrincipal", "RetiringPrincipal"], f"arn:aws:iam::{account}:user/plain")
     values |= {
         "AliasName": f"alias/{mark(f'{owner}alias')}-{alias}",

@@ -44,6 +44,11 @@ MEMBERS = {
     "KeyPairSpec": "ECC_NIST_P256",
     "WrappingAlgorithm": "RSAES_OAEP_SHA_256",
     "WrappingKeySpec": "RSA_2048",
+    "ObjectId": "1",
+    "ObjectType": "SecretData",
+    "Content": b"x",
+    "Mode": "GCM",
+    "ClientName": "disk",
     "TagKeys": ["a"],
     "Tags": [{"TagKey": "a", "TagValue": "b"}],
 }

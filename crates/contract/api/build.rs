@@ -1,6 +1,6 @@
 //! Generates the operations of the key service from two sources. `proto/keyward/v1/kms.proto`
 //! declares the messages of each operation and who may call it. AWS's service model has the
-//! constraints on the members of requests.
+//! constraints on the members of requests, and `own_members.json` those for objects and their clients.
 
 use std::collections::BTreeMap;
 use std::error::Error;
@@ -44,6 +44,7 @@ fn main() -> Result<(), Box<dyn Error>> {
     compiler.include_imports(true).open_files(&files)?;
     let generator = Generator {
         aws: serde_json::from_str(&fs::read_to_string(model)?)?,
+        own: serde_json::from_str(include_str!("own_members.json"))?,
         declaration: compiler
             .descriptor_pool()
             .get_extension_by_name("keyward.options.rpc")
@@ -77,6 +78,8 @@ fn main() -> Result<(), Box<dyn Error>> {
 struct Generator {
     /// AWS's service model.
     aws: Json,
+    /// The shapes of the members of Keyward's own operations, by their names.
+    own: Json,
     /// The option `rpc` of `keyward/options.proto`.
     declaration: ExtensionDescriptor,
     pool: DescriptorPool,
@@ -170,6 +173,9 @@ impl Generator {
 
     /// Returns AWS's shape of a member, if AWS has the member. `side` is `input` or `output`.
     fn shape(&self, operation: &Operation, side: &str, member: &str) -> Option<&Json> {
+        if operation.since() > 0 && self.aws["operations"][&operation.name].is_null() {
+            return self.own.get(member);
+        }
         let message = self.aws["operations"][&operation.name][side]["shape"].as_str()?;
         self.member_shape(message, member)
     }
@@ -280,7 +286,7 @@ impl Generator {
             }}
 
             /// The request of an operation. Its secret members are wiped when it is dropped.
-            #[derive(Debug)]
+            #[derive(Clone, Debug)]
             #[allow(missing_docs)]
             pub enum Request {{ {requests} }}
 

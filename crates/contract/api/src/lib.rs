@@ -9,6 +9,7 @@
 //! # Files
 //! * `operation.rs`: who may call an operation, and the key states that allow it.
 //! * `member.rs`: the constraints on the members of requests.
+//! * `objects.rs`: the numbers of KMIP in the messages about objects.
 //! * `json.rs`: AWS JSON 1.1.
 //! * `actions/`: the declarations of the actions of IAM and STS, and their typed requests.
 //!   `action_request.rs` has a request as a node gets it, and `responses/` what it returns.
@@ -24,6 +25,7 @@ mod error_names;
 pub mod guards;
 mod json;
 mod member;
+pub mod objects;
 mod operation;
 pub mod request_review;
 pub mod responses;

@@ -98,6 +98,39 @@ impl Operation {
         }
     }
 
+    /// Returns whether a key's KMIP clients may call the operation, unless a policy denies it.
+    #[must_use]
+    pub const fn is_open_to_clients(self) -> bool {
+        self.is_only_for_clients()
+            || matches!(self, Self::CreateObject | Self::DescribeObject | Self::ListObjects)
+    }
+
+    /// Returns whether nobody else may call it, whatever the policies allow.
+    #[must_use]
+    pub const fn is_only_for_clients(self) -> bool {
+        matches!(
+            self,
+            Self::OpenObject
+                | Self::EncryptWithObject
+                | Self::DecryptWithObject
+                | Self::UpdateObject
+                | Self::DestroyObject
+        )
+    }
+
+    /// Returns whether the operation concerns objects, or their clients.
+    #[must_use]
+    pub const fn is_about_objects(self) -> bool {
+        self.is_open_to_clients()
+            || matches!(
+                self,
+                Self::RestoreObject
+                    | Self::AddKmipClient
+                    | Self::RemoveKmipClient
+                    | Self::ListKmipClients
+            )
+    }
+
     /// Returns how a node serves the operation.
     #[must_use]
     pub const fn plane(self) -> Plane {
@@ -251,11 +284,24 @@ mod tests {
             ("DisconnectCustomKeyStore", [None, None, None, None, None, None]),
             ("UpdateCustomKeyStore", [None, None, None, None, None, None]),
             ("DeleteCustomKeyStore", [None, None, None, None, None, None]),
+            ("CreateObject", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("DescribeObject", [None, None, None, None, None, None]),
+            ("ListObjects", [None, None, None, None, None, None]),
+            ("UpdateObject", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("DestroyObject", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("RestoreObject", [None, None, Some(S), Some(S), None, Some(S)]),
+            ("OpenObject", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("EncryptWithObject", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("DecryptWithObject", [None, Some(D), Some(S), Some(S), None, Some(S)]),
+            ("AddKmipClient", [None, None, Some(S), Some(S), None, Some(S)]),
+            ("RemoveKmipClient", [None, None, None, None, None, None]),
+            ("ListKmipClients", [None, None, None, None, None, None]),
         ];
         // Rotation and import fail in Unavailable too, but because of the origin of the key.
         let fails_if_unavailable = |operation: Operation| {
             use Operation::{CancelKeyDeletion, ReplicateKey, UpdatePrimaryRegion};
             (operation.plane() == Plane::Use && operation.has_key())
+                || (operation.is_about_objects() && !operation.states().is_empty())
                 || matches!(operation, CancelKeyDeletion | ReplicateKey | UpdatePrimaryRegion)
         };
         assert_eq!(table.len(), Operation::ALL.len());

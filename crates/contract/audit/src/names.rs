@@ -14,9 +14,10 @@ pub const SUMMARY_EVENT: &str = "SummarizeCalls";
 const OWN_EVENTS: &str = "ActivateDomainKey AdoptAuditRecords AnnounceChange ApplyChange \
     ChangeMembership ChangeQuota ClaimCertificate DeleteExpiredKeyMaterial DeleteKey DeregisterRoot \
     DetectBrokenAuditChain EraseNodeData ExportAccessKeys ExportDomainKey ExportKeyMaterial \
-    ExportSigningKeys ExportToRecoveryKey FoundRegion ReaddressNodes RecoverOperator RecoverRegion \
-    RegisterRoot RemoveAuditSegments RenewDevelopmentCertificate RestoreAuditSegment RestoreRegion \
-    ResumeNode RotateKey SummarizeCalls SynchronizeIdentity SynchronizeMultiRegionKey UseApproval";
+    ExportSigningKeys ExportToRecoveryKey FoundRegion PurgeObject ReaddressNodes RecoverOperator \
+    RecoverRegion RegisterRoot RemoveAuditSegments RenewDevelopmentCertificate RestoreAuditSegment \
+    RestoreRegion ResumeNode RotateKey SummarizeCalls SynchronizeIdentity \
+    SynchronizeMultiRegionKey UseApproval";
 
 /// The errors of AWS's protocols that stand for a reason, and not for a code.
 const ERRORS_OF_REASONS: [&str; 2] = ["RequestTimeout", "PackedPolicyTooLarge"];

@@ -68,12 +68,12 @@ pub struct IssuedCertificate {
 
 /// rustls rejects a certificate with a date before 1970. Backdating gets there on a node that renews
 /// its certificate in a new Region, whose time is still zero.
-fn date(time: Timestamp) -> OffsetDateTime {
+pub(crate) fn date(time: Timestamp) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(time.0.max(0).div_euclid(1000))
         .unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-fn random_serial(entropy: &dyn Entropy) -> Vec<u8> {
+pub(crate) fn random_serial(entropy: &dyn Entropy) -> Vec<u8> {
     // 127 random bits: positive in ASN.1, and unpredictable (RFC 5280, section 4.1.2.2).
     let mut bytes = vec![0; 16];
     entropy.fill(&mut bytes);
@@ -114,7 +114,7 @@ pub fn has_bound_serial(certificate: &X509Certificate<'_>) -> bool {
     random.is_some_and(|random| serial == bound_serial(random, &subject.uri(), spki, not_after))
 }
 
-fn distinguished_name(name: &str) -> DistinguishedName {
+pub(crate) fn distinguished_name(name: &str) -> DistinguishedName {
     let mut subject = DistinguishedName::new();
     subject.push(DnType::CommonName, name.chars().take(NAME_CHARS_MAX).collect::<String>());
     subject
@@ -125,7 +125,7 @@ pub(crate) fn parse(certificate: &[u8]) -> Result<X509Certificate<'_>, Authority
     X509Certificate::from_der(certificate).map(|(_, parsed)| parsed).map_err(unread)
 }
 
-fn authority_params(
+pub(crate) fn authority_params(
     name: &str,
     path_limit: Option<u8>,
     entropy: &dyn Entropy,
@@ -288,7 +288,7 @@ impl<K: SigningKey> Authority<K> {
     }
 
     /// Signs a certificate, and returns it in DER.
-    fn sign_params(
+    pub(crate) fn sign_params(
         &self,
         mut params: CertificateParams,
         public_key: &impl PublicKeyData,

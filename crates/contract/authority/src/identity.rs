@@ -103,6 +103,8 @@ pub enum Issuer {
     Outside([u8; 32]),
     /// No authority: the caller signs its requests with an access key.
     AccessKey,
+    /// Any issuer: a KMIP client has registered the certificate, whose fingerprint stands for its serial number.
+    Registered,
 }
 
 /// Returns the SHA-256 fingerprint of a certificate in DER (FIPS 180-4).

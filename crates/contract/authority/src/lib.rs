@@ -16,6 +16,7 @@ mod authority;
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
 mod identity;
+mod kmip;
 mod public_key;
 mod request;
 mod succession;
@@ -25,6 +26,7 @@ pub use authority::{
     NODE_CERTIFICATE_MS, has_bound_serial, validity_days, verify_attestation,
 };
 pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
+pub use kmip::KmipHolder;
 pub use public_key::{Registered, is_serial_of, is_usable_key};
 pub use request::{requested_key, requested_key_sha256, signing_request, signing_request_for};
 pub use succession::{is_authority_of, succession_chain};

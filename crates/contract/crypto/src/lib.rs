@@ -17,12 +17,14 @@
 //! * `key.rs` and `public_key.rs`: the operations of a key.
 //! * `operations.rs`: the interface of a family of key specs. Each family has one file, such as
 //!   `rsa.rs` or `ml_kem.rs`.
+//! * `aes.rs`: GCM and CBC with the key in an object, as KMIP's clients ask for them.
 //! * `import.rs`: the wrapping of key material for import.
 //! * `round_trip.rs` tests a key, and `known_answers.rs` the algorithms.
 //! * `stack.rs`: overwrites the secrets that the libraries leave on the stack.
 
 #![forbid(unsafe_code)]
 
+mod aes;
 mod ec;
 mod ed25519;
 mod encoding;
@@ -46,6 +48,7 @@ use keyward_env::Entropy;
 use keyward_model::{KeyFamily, KeySpec};
 use zeroize::Zeroizing;
 
+pub use aes::{AesMode, AesParameters, aes_decrypt, aes_encrypt};
 pub use error::CryptoError;
 pub use import::wrap_for_import;
 pub use key::Key;
@@ -93,4 +96,23 @@ pub fn canonicalize(spec: KeySpec, imported: &[u8]) -> Result<SecretBytes> {
 pub fn to_pkcs8(spec: KeySpec, der: &[u8]) -> Result<SecretBytes> {
     let key = pkcs8::der::AnyRef::try_from(der).map_err(|_| CryptoError::InvalidKeyMaterial)?;
     encoding::encode_pkcs8(spec, &key)
+}
+
+/// Returns the key inside a PKCS#8 private key. For RSA, that is PKCS#1.
+pub fn from_pkcs8(der: &[u8]) -> Result<SecretBytes> {
+    let info =
+        pkcs8::PrivateKeyInfoRef::try_from(der).map_err(|_| CryptoError::InvalidKeyMaterial)?;
+    Ok(info.private_key.as_bytes().to_vec().into())
+}
+
+/// Returns the key inside a SubjectPublicKeyInfo. For RSA, that is PKCS#1.
+pub fn from_public_key_info(der: &[u8]) -> Result<Vec<u8>> {
+    let info =
+        pkcs8::SubjectPublicKeyInfoRef::try_from(der).map_err(|_| CryptoError::InvalidPublicKey)?;
+    Ok(info.subject_public_key.raw_bytes().to_vec())
+}
+
+/// Wraps a public key into a SubjectPublicKeyInfo. For RSA, the key is PKCS#1.
+pub fn to_public_key_info(spec: KeySpec, key: &[u8]) -> Result<Vec<u8>> {
+    encoding::encode_spki(spec, key)
 }

@@ -168,6 +168,10 @@ pub struct PageSize {
 
 /// Page size of ListKeys and ListKeyRotations.
 pub const PAGE_KEYS: PageSize = PageSize { default: 100, max: 1000 };
+/// Page size of ListObjects.
+pub const PAGE_OBJECTS: PageSize = PageSize { default: 100, max: 100 };
+/// The same with `IdsOnly`.
+pub const PAGE_OBJECT_IDS: PageSize = PageSize { default: 1000, max: 10_000 };
 /// Page size of ListAliases.
 pub const PAGE_ALIASES: PageSize = PageSize { default: 50, max: 100 };
 /// Page size of ListGrants and ListRetirableGrants.
@@ -191,3 +195,18 @@ pub const FAULT_RULES_MAX: usize = 32;
 pub const FAULT_RULE_SECONDS_MAX: u32 = 86_400;
 /// The longest delay of a fault rule.
 pub const FAULT_DELAY_MS_MAX: u32 = 120_000;
+
+/// The most bytes of an object's content, and of the data that an object encrypts at once.
+pub const OBJECT_BYTES_MAX: usize = 32 * 1024;
+/// The most attributes of an object.
+pub const OBJECT_ATTRIBUTES_MAX: usize = 64;
+/// The most bytes of their names and values together.
+pub const OBJECT_ATTRIBUTE_BYTES_MAX: usize = 16 * 1024;
+/// For how many days a person can bring a destroyed object back.
+pub const OBJECT_WAIT_DAYS: u32 = 7;
+/// The most KMIP clients of a key.
+pub const KMIP_CLIENTS_MAX: usize = 100;
+/// The most certificates of a KMIP client.
+pub const KMIP_CERTIFICATES_MAX: usize = 4;
+/// How many days the certificates of KMIP last, unless the caller says otherwise.
+pub const KMIP_CERTIFICATE_DAYS: u32 = 3650;

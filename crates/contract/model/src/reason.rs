@@ -88,6 +88,10 @@ reasons! {
     LastRoot,
     /// A member does not respond, or cannot run the new Region version.
     MemberNotReady,
+    /// The object was created as not extractable, so its content never leaves.
+    NotExtractable,
+    /// The object was created as sensitive, so its content never leaves in clear.
+    Sensitive,
 }
 
 /// It travels by name, so that a release can add a reason without a Region version.

@@ -52,6 +52,8 @@ impl RegionVersion {
     pub const STS_ROOTS: Self = Self(18);
     /// A command removes a limited number of expired outcomes.
     pub const GRADUAL_EXPIRY: Self = Self(18);
+    /// Added objects, and the clients and the certificate of KMIP.
+    pub const OBJECTS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

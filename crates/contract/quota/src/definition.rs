@@ -237,6 +237,12 @@ impl QuotaName {
         matches!(self.scope, Scope::EachKeyStore | Scope::KeyStore(_))
             || matches!(self.covers, Covers::Pool(Pool::Operation(it)) if it.since() == 9)
     }
+
+    /// Returns whether only a Region that can have objects can store such a quota.
+    #[must_use]
+    pub const fn needs_objects(&self) -> bool {
+        matches!(self.covers, Covers::Pool(Pool::Operation(it)) if it.is_about_objects())
+    }
 }
 
 impl fmt::Display for QuotaName {

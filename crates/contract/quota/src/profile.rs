@@ -188,7 +188,18 @@ impl Profile {
             | Op::UpdateCustomKeyStore
             | Op::DeleteCustomKeyStore => 5,
             Op::GetParametersForImport => 1,
-            Op::GetKeyDeletionStatus | Op::GetKeyReplicationStatus | Op::WaitForChange => {
+            Op::GetKeyDeletionStatus
+            | Op::GetKeyReplicationStatus
+            | Op::WaitForChange
+            | Op::CreateObject
+            | Op::DescribeObject
+            | Op::ListObjects
+            | Op::UpdateObject
+            | Op::DestroyObject
+            | Op::RestoreObject
+            | Op::AddKmipClient
+            | Op::RemoveKmipClient
+            | Op::ListKmipClients => {
                 return None;
             }
             // These operations draw on shared pools.
@@ -206,6 +217,9 @@ impl Profile {
             | Op::DeriveSharedSecret
             | Op::Encapsulate
             | Op::Decapsulate
+            | Op::OpenObject
+            | Op::EncryptWithObject
+            | Op::DecryptWithObject
             | Op::GenerateRandom => return None,
         })
     }

@@ -12,6 +12,7 @@ use keyward_listener::http::NEXT_REQUEST_TIMEOUT;
 use keyward_listener::{Listener, StopSignal};
 use tokio::io::BufWriter;
 use tokio::net::TcpStream;
+use tokio_rustls::TlsAcceptor;
 
 use crate::connection::Stream;
 use crate::handshake::{FailedHandshake, finish};
@@ -29,6 +30,8 @@ const LAST_HANDSHAKES_TIMEOUT: Duration = Duration::from_millis(500);
 pub enum TlsMode {
     /// Clients present a certificate, which identifies them. This is the gRPC port.
     Mutual,
+    /// Clients present a certificate whose fingerprint the Region knows. This is the KMIP port.
+    Registered,
     /// Clients present no certificate.
     ServerOnly,
     /// Clients use no TLS. Only for clients on the same machine.
@@ -36,12 +39,17 @@ pub enum TlsMode {
 }
 
 impl TlsMode {
-    /// Returns the name of the port in metrics and settings.
+    /// Returns the name of the port in metrics.
     const fn port(self) -> &'static str {
         match self {
             Self::Mutual => "grpc",
+            Self::Registered => "kmip",
             Self::ServerOnly | Self::Off => "aws",
         }
+    }
+
+    const fn has_client_certificates(self) -> bool {
+        matches!(self, Self::Mutual | Self::Registered)
     }
 }
 
@@ -141,10 +149,17 @@ impl Terminator {
         };
         let deadline = RealEnv.boot_now() + timeout;
         let proxies = self.proxies.load_full();
-        let may_send_header = match mode {
-            TlsMode::Mutual => proxies.grpc_protocol_from.contains(peer.ip()),
-            TlsMode::ServerOnly | TlsMode::Off => proxies.aws_protocol_from.contains(peer.ip()),
+        let is_anonymous = !mode.has_client_certificates();
+        let (setting, senders) = match is_anonymous {
+            true => ("aws", &proxies.aws_protocol_from),
+            false => ("grpc", &proxies.grpc_protocol_from),
         };
+        let may_send_header = senders.contains(peer.ip());
+        if mode == TlsMode::Registered {
+            // KMIP has no pings, and its connections never age. Without this, a vanished client would count for good.
+            let _ = rustix::net::sockopt::set_socket_keepalive(&socket, true);
+            let _ = rustix::net::sockopt::set_tcp_keepidle(&socket, Duration::from_secs(60));
+        }
         let opened = in_time(deadline, &mut pending, Socket::open(socket, may_send_header)).await;
         let (socket, header) =
             opened.map_err(|error| record_failed_handshake(&error, peer, false)).ok()?;
@@ -156,7 +171,7 @@ impl Terminator {
                 pending = self.begin_handshake(peer)?;
             }
             Header::Untrusted => {
-                record_untrusted_proxy(mode.port(), peer);
+                record_untrusted_proxy(setting, peer);
                 return None;
             }
             Header::Invalid => {
@@ -166,7 +181,7 @@ impl Terminator {
             }
         }
         // A client's first connection and a balancer's health check never wait.
-        if mode != TlsMode::Mutual
+        if is_anonymous
             && header != Header::Local
             && self.limits().of_address(peer.ip()).is_connected()
             && in_time(deadline, &mut pending, async {
@@ -194,13 +209,13 @@ impl Terminator {
                 }
             };
         // After a PROXY header, the client writes the requests, and could name any address in them.
-        let is_terminating_proxy = mode != TlsMode::Mutual
+        let is_terminating_proxy = is_anonymous
             && header == Header::Absent
             && proxies.forwarded_for_from.contains(peer.ip());
         // Such a node must not use up the connections of the member that it claims to be.
         let is_unregistered = self.clock.node().is_some_and(|own| info.is_unregistered_node(&own));
         let limits = match &info.identity {
-            _ if mode != TlsMode::Mutual || is_unregistered => self.limits().of_address(peer.ip()),
+            _ if is_anonymous || is_unregistered => self.limits().of_address(peer.ip()),
             identity @ (PeerIdentity::Node(_) | PeerIdentity::Region(..)) => {
                 if let PeerIdentity::Node(_) = identity {
                     self.limits().add_node_address(peer.ip());
@@ -229,7 +244,7 @@ impl Terminator {
             reservation,
             _place: place,
             is_passed_through: matches!(header, Header::Client(_)),
-            unidentified: (mode != TlsMode::Mutual && !is_terminating_proxy).then_some(pending),
+            unidentified: (is_anonymous && !is_terminating_proxy).then_some(pending),
             proxies: is_terminating_proxy.then_some(proxies),
         })
     }
@@ -261,6 +276,10 @@ impl Terminator {
                 }
                 self.context.load().acceptor.clone()
             }
+            TlsMode::Registered => match &*self.kmip_acceptor.load() {
+                Some(acceptor) => TlsAcceptor::clone(acceptor),
+                None => return Err(io::Error::other("the KMIP port has no certificate yet").into()),
+            },
             TlsMode::ServerOnly => match &*self.server_certificate.load() {
                 Some(certificate) => certificate.acceptor.clone(),
                 None => self.context.load().server_only_acceptor.clone(),
@@ -296,6 +315,10 @@ impl Terminator {
         // Read first, so that a certificate of a replaced authority never counts as one of the new.
         let context = self.context.load_full();
         let identity = match session.peer_certificates().and_then(<[_]>::split_first) {
+            // A resumed session has passed no verifier.
+            Some((leaf, _)) if mode == TlsMode::Registered => PeerIdentity::Principal(
+                crate::registered::client_of(&self.clock, leaf).map_err(io::Error::other)?,
+            ),
             Some((leaf, intermediates)) => self.identify(leaf, intermediates),
             None => no_certificate(),
         };

@@ -17,6 +17,7 @@
 //! * `bootstrap.rs` carries messages between parties that share only the bootstrap secret.
 //! * `proxies.rs` has the trusted proxies, and `socket.rs` reads their PROXY headers.
 //! * `server_certificate.rs` is a certificate of another authority, for the AWS port.
+//! * `registered.rs` has the TLS of the KMIP port, whose clients are known by their fingerprints.
 //! * `trust.rs` has the trusted authorities, and `verifier.rs` checks certificates against them.
 //! * `identity.rs` reads the identity from a certificate.
 //! * `limits.rs` limits the connections and the memory of each client, as `settings.rs` says.
@@ -36,6 +37,7 @@ mod identities;
 mod identity;
 mod limits;
 mod proxies;
+mod registered;
 mod rejections;
 mod server_certificate;
 mod settings;

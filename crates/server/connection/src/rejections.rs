@@ -47,6 +47,13 @@ pub(super) fn record_failed_handshake(error: &io::Error, peer: SocketAddr, is_pr
         Some(rustls::Error::InvalidCertificate(Cert::UnknownIssuer | Cert::BadSignature)) => {
             "foreign_certificate"
         }
+        Some(rustls::Error::InvalidCertificate(Cert::Other(other)))
+            if let Some(why) = other.0.downcast_ref::<crate::registered::Rejected>() =>
+        {
+            // Strangers on the other ports must not hide why an appliance cannot connect.
+            static LIMIT: LogLimit = LogLimit::new();
+            return record(&LIMIT, "bad_certificate", why, peer);
+        }
         Some(rustls::Error::InvalidCertificate(_)) => "bad_certificate",
         Some(rustls::Error::NoCertificatesPresented) => "no_certificate",
         Some(_) => "tls",

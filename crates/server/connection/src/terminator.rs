@@ -37,6 +37,7 @@ pub struct Terminator {
     pub(super) context: Arc<ArcSwap<TlsContext>>,
     /// Replaces the node's certificate for clients that present none.
     pub(super) server_certificate: Arc<ArcSwapOption<ServerCertificate>>,
+    pub(super) kmip_acceptor: Arc<ArcSwapOption<TlsAcceptor>>,
     pub(super) proxies: Arc<ArcSwap<Proxies>>,
     pub(super) bootstrap: Arc<ArcSwapOption<crate::BootstrapResponder>>,
     /// What clients use on all listeners together.
@@ -147,6 +148,7 @@ impl Terminator {
             clock,
             context: Arc::new(ArcSwap::from_pointee(context)),
             server_certificate: Arc::default(),
+            kmip_acceptor: Arc::default(),
             proxies: Arc::default(),
             bootstrap: Arc::default(),
             limits: ConnectionLimits::default(),

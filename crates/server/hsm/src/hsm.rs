@@ -1,9 +1,11 @@
-//! The state of an [`Hsm`], and how it seals and opens. `hsm/commands.rs` has all that a node can do with keys.
+//! The state of an [`Hsm`], and how it seals and opens. `hsm/commands.rs` and `hsm/objects.rs` have all that a
+//! node can do with keys.
 
 mod commands;
 mod domain_keys;
 #[cfg(test)]
 mod hierarchy_tests;
+pub(crate) mod objects;
 #[cfg(test)]
 mod root_tests;
 mod roots;

@@ -93,6 +93,7 @@ pub use domain::DOMAIN_KEY_BYTES;
 pub use error::{ArenaError, CiphertextError, ContextError, HsmError, RootError};
 pub use file_key::{FileOpener, FileSealer};
 pub use handles::{AccessKeySecret, AuthorityKey, SIGNING_KEY_BYTES, StoreCredential};
+pub use hsm::objects::StoredObject;
 pub use hsm::{CACHE_ENTRIES_DEFAULT, CACHE_ENTRIES_MAX, Hsm, HsmConfig};
 pub use import::ImportParameters;
 pub use kdf::counter_hmac_sha256;

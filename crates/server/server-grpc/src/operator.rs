@@ -79,6 +79,18 @@ fn root_error<T>(result: Result<RootResponse, KmsError>) -> Result<T, KmsError> 
     }))
 }
 
+fn kmip_certificate_message(
+    (port, exposed): (Arc<keyward_state::PortCertificate>, bool),
+) -> v1::KmipCertificate {
+    v1::KmipCertificate {
+        certificate: port.certificate.clone(),
+        authority_certificate: port.authority.clone(),
+        names: port.names.clone(),
+        not_after: Some(date(port.not_after)),
+        exposed,
+    }
+}
+
 fn share_message(share: &RootShare) -> v1::RootShare {
     v1::RootShare { keeper: share.keeper.to_string(), state: share.state.name().to_owned() }
 }
@@ -278,6 +290,20 @@ impl Handlers {
 
     pub async fn set_root_kinds(&self, call: OperatorCall, r: &v1::SetRootKindsRequest) -> Handled {
         self.kms.cluster.set_root_kinds(call, &r.kinds).await
+    }
+
+    pub async fn get_kmip_certificate(&self, call: OperatorCall) -> Handled<v1::KmipCertificate> {
+        self.kms.certificates.kmip_certificate(&call).map(kmip_certificate_message)
+    }
+
+    pub async fn replace_kmip_certificate(
+        &self,
+        call: OperatorCall,
+        r: &v1::ReplaceKmipCertificateRequest,
+    ) -> Handled<v1::KmipCertificate> {
+        let replaced =
+            self.kms.certificates.replace_kmip_certificate(call, &r.names, r.new_authority);
+        replaced.await.map(kmip_certificate_message)
     }
 
     pub async fn remove_root(&self, call: OperatorCall, r: &v1::RemoveRootRequest) -> Handled {

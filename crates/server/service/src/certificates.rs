@@ -4,6 +4,7 @@ pub(crate) mod authority;
 mod ca_file;
 pub(crate) mod expiry;
 pub(crate) mod families;
+pub(crate) mod kmip_port;
 pub(crate) mod node_certificate;
 pub(crate) mod outside;
 pub(crate) mod renewal;

@@ -207,6 +207,7 @@ impl<E: NodeEnv> Kms<E> {
         if self.host.node.leads() {
             results.push(self.cluster.finish_voters_change().await);
             self.keys.execute_destructions(&state).await;
+            self.keys.purge_objects(&state).await;
             // These steps wait while the trail fails, because their service events would be lost.
             if self.host.audit.check().is_ok() {
                 results.push(self.keys.complete_rotations(&state).await);

@@ -1,4 +1,5 @@
-//! The operations of KMS. `crypto` has the data plane; the other files have the control plane.
+//! The operations of KMS. `crypto` has the data plane, and `objects` all about stored data keys. The other
+//! files have the control plane.
 
 mod backup_rule;
 mod chosen;
@@ -15,6 +16,7 @@ pub(crate) mod managed;
 pub(crate) mod material;
 pub(crate) mod metadata;
 pub(crate) mod multi_region;
+mod objects;
 pub(crate) mod permissions;
 pub(crate) mod policy;
 mod retries;

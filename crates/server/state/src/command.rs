@@ -792,6 +792,8 @@ pub enum Command {
     },
     /// Replaces the admitted kinds of root.
     SetRootKinds(crate::cluster::root_kinds::RootKinds),
+    /// Concerns objects, their clients, or the certificate of the KMIP port.
+    Object(#[serde(with = "crate::codec::Requires::<18>")] Box<crate::keys::ObjectCommand>),
 }
 
 impl Command {

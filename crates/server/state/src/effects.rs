@@ -3,6 +3,7 @@
 
 mod identities;
 mod keys;
+mod objects;
 mod operations;
 mod parties;
 mod region;
@@ -86,6 +87,9 @@ impl State {
             Subject::KeyMaterial => on_key(keys::material),
             Subject::KeyRegions => on_key(keys::regions),
             Subject::KeyGrant => on_key(keys::grant),
+            Subject::KeyObject => on_key(objects::object),
+            Subject::KeyClient => on_key(objects::client),
+            Subject::KmipCertificate => objects::port_certificate(self, asked),
             Subject::KeyAlias => keys::alias(self, asked),
             Subject::KeyStore => keys::store(self, asked),
             Subject::HeldKeys => keys::held(self, asked),

@@ -18,7 +18,7 @@
 //! 6. `identities`: principals, IAM entities, access keys, sessions, approvals, break-glass.
 //! 7. `certificates`: issuing and renewing, families, outside and former authorities.
 //! 8. `stores`: custom key stores and their tokens.
-//! 9. `keys`: keys, materials, aliases, grants, multi-Region keys.
+//! 9. `keys`: keys, materials, aliases, grants, multi-Region keys, objects.
 //! 10. `quotas`: quotas and their use.
 //! 11. `retries`: the outcomes of commands, and the receipts of calls.
 //! 12. `secrets`: the replacement of the Region's secrets.
@@ -91,7 +91,7 @@ pub use keyward_model::lineage::{
     HistoryId, JournalPosition, Place, Precedence, sort_by_precedence,
 };
 pub use keyward_model::well_known::{RESTORED_NODE_DISTANCE, is_operator_of_restore};
-pub use keyward_sealed::SealedToken;
+pub use keyward_sealed::{SealedObject, SealedToken};
 pub use links::*;
 pub use mem_store::{MemStore, StoreFaults};
 pub use outcome::{ApprovalStatus, ClaimResult, Outcome, Reply, VoidCause};

@@ -290,6 +290,7 @@ fn responses_are_encoded_like_in_aws() {
                 deletion_date: date,
                 key_state: "PendingDeletion".to_owned(),
                 pending_window_in_days: 7,
+                ..Default::default()
             }
             .into(),
             json!({
@@ -776,6 +777,42 @@ fn responses_are_encoded_like_in_aws() {
         ),
         (Operation::UpdateCustomKeyStore, UpdateCustomKeyStoreResponse {}.into(), json!({})),
         (Operation::DeleteCustomKeyStore, DeleteCustomKeyStoreResponse {}.into(), json!({})),
+        (Operation::CreateObject, crate::CreateObjectResponse {}.into(), Json::Null),
+        (Operation::UpdateObject, crate::UpdateObjectResponse {}.into(), Json::Null),
+        (Operation::DestroyObject, crate::DestroyObjectResponse {}.into(), Json::Null),
+        (Operation::RestoreObject, crate::RestoreObjectResponse {}.into(), Json::Null),
+        (Operation::RemoveKmipClient, crate::RemoveKmipClientResponse {}.into(), Json::Null),
+        (Operation::DescribeObject, crate::DescribeObjectResponse::default().into(), json!({})),
+        (
+            Operation::ListObjects,
+            crate::ListObjectsResponse::default().into(),
+            json!({"Objects": [], "ObjectIds": [], "Truncated": false}),
+        ),
+        (
+            Operation::OpenObject,
+            crate::OpenObjectResponse::default().into(),
+            json!({"KeyId": "", "Content": "", "ObjectType": ""}),
+        ),
+        (
+            Operation::EncryptWithObject,
+            crate::EncryptWithObjectResponse::default().into(),
+            json!({"KeyId": "", "Data": "", "Iv": "", "Tag": ""}),
+        ),
+        (
+            Operation::DecryptWithObject,
+            crate::DecryptWithObjectResponse::default().into(),
+            json!({"KeyId": "", "Data": ""}),
+        ),
+        (
+            Operation::AddKmipClient,
+            crate::AddKmipClientResponse::default().into(),
+            json!({"Certificate": "", "AuthorityCertificate": ""}),
+        ),
+        (
+            Operation::ListKmipClients,
+            crate::ListKmipClientsResponse::default().into(),
+            json!({"Clients": []}),
+        ),
     ];
     let mut operations: Vec<Operation> = cases.iter().map(|(operation, ..)| *operation).collect();
     operations.sort();

@@ -27,6 +27,18 @@ const NAMES: [&str; 19] = [
     "RetireGrant",
 ];
 
+/// The operations of [`GrantOperations::OF_CLIENTS`].
+const OF_CLIENTS: [&str; 8] = [
+    "CreateObject",
+    "DescribeObject",
+    "ListObjects",
+    "UpdateObject",
+    "DestroyObject",
+    "OpenObject",
+    "EncryptWithObject",
+    "DecryptWithObject",
+];
+
 /// A set of grant operations.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct GrantOperations(u32);
@@ -34,6 +46,8 @@ pub struct GrantOperations(u32);
 impl GrantOperations {
     /// DescribeKey and RetireGrant, to which constraints do not apply.
     pub(crate) const UNCONSTRAINED: Self = Self(1 << 16 | 1 << 18);
+    /// What a KMIP client may do with the objects of its key. No stored grant has this bit.
+    pub const OF_CLIENTS: Self = Self(1 << 31);
 
     /// Returns a bit for each operation. An operation keeps its bit in all versions.
     #[must_use]
@@ -50,7 +64,9 @@ impl GrantOperations {
     /// Returns the operation of an action such as `kms:Decrypt`.
     pub(crate) fn of_action(action: &str) -> Option<Self> {
         let name = strip_prefix_ignore_case(action, "kms:")?;
-        NAMES.iter().position(|known| known.eq_ignore_ascii_case(name)).map(|bit| Self(1 << bit))
+        let is_it = |known: &&str| known.eq_ignore_ascii_case(name);
+        let of_grants = NAMES.iter().position(is_it).map(|bit| Self(1 << bit));
+        of_grants.or_else(|| OF_CLIENTS.iter().any(is_it).then_some(Self::OF_CLIENTS))
     }
 
     /// Returns the operations that are in either set.

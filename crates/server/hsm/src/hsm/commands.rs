@@ -1,4 +1,4 @@
-//! The commands of the HSM: all that the rest of a node can do with a key or a secret.
+//! The commands of the HSM: with those in `objects.rs`, all that the rest of a node can do with a key or a secret.
 //!
 //! They take and return data and handles, and no closure. None returns a domain key, key material, the
 //! authority's key, the transfer key or a store's credential. `docs/reference/hsm.md` lists them.

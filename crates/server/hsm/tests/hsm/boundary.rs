@@ -117,6 +117,7 @@ fn no_secret_of_the_region_opens_as_that_of_a_caller() {
 fn the_manual_lists_exactly_the_commands() {
     let public = include_str!("../../src/hsm/commands.rs")
         .lines()
+        .chain(include_str!("../../src/hsm/objects.rs").lines())
         .filter(|line| line.starts_with("    pub "));
     let commands: BTreeSet<_> =
         public.filter_map(|line| line.split_once("fn ")?.1.split('(').next()).collect();

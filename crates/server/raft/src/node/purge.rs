@@ -1,5 +1,5 @@
-//! Purges deleted keys, deleted imported key material, and the former credentials of custom key
-//! stores from all files of this node.
+//! Purges deleted keys, deleted imported key material, purged objects, and the former credentials of
+//! custom key stores from all files of this node.
 
 use super::*;
 
@@ -43,9 +43,13 @@ impl<E: NodeEnv> Node<E> {
             state.deleted_after(purged).map(|tombstone| tombstone.key).filter(|key| !exists(key));
         let deleted: BTreeSet<_> = deleted.collect();
         if !on(Bug::StateNotPurged) {
-            let tables: &[Table] = match state.last_credential_deletion() > purged {
-                true => &[Table::Tokens, Table::KeyStores],
-                false => &[Table::Tokens],
+            let (credentials, objects) =
+                (state.last_credential_deletion(), state.last_object_purge());
+            let tables: &[Table] = match (credentials > purged, objects > purged) {
+                (false, false) => &[Table::Tokens],
+                (true, false) => &[Table::Tokens, Table::KeyStores],
+                (false, true) => &[Table::Tokens, Table::Objects],
+                (true, true) => &[Table::Tokens, Table::KeyStores, Table::Objects],
             };
             self.progress.purge(&self.env, &self.state_store, tables).await?;
         }

@@ -134,6 +134,7 @@ pub(crate) fn authenticate<'a>(
             );
         }
         Issuer::AccessKey => return authenticate_access_key(state, caller, now),
+        Issuer::Registered => return authenticate_client(state, caller),
     };
     let identity = enabled_identity(state, home, arn)?;
     match identity.principal.certificates.get(&caller.serial) {
@@ -197,6 +198,15 @@ pub(super) fn enabled_identity<'a>(
         access_key: None,
         session_arn: None,
     })
+}
+
+fn authenticate_client<'a>(state: &'a State, caller: &Caller) -> Result<Identity<'a>, KmsError> {
+    let (arn, client) = (&caller.principal, state.kmip_client_with(&caller.serial));
+    let identity = enabled_identity(state, state.region_id(), arn)?;
+    match client.is_some_and(|(it, _)| it.arn == *arn && it.user_id == identity.id()) {
+        true => Ok(identity),
+        false => Err(reject(format!("this certificate of {arn} was removed"))),
+    }
 }
 
 fn authenticate_access_key<'a>(

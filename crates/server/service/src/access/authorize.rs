@@ -73,16 +73,16 @@ impl<'a> Requester<'a> {
     ) -> Check<'a> {
         let check = self.identity_check(action, arn);
         let policy_applies = operation.works_across_accounts() || key.account == check.account;
+        let grants = match operation.is_open_to_clients() {
+            true => self.state.client_grants(&key.id),
+            false => self.state.grant_set(&key.id),
+        };
         Check {
             account: key.account,
             policy: policy_applies.then(|| {
                 super::service_data::policy(self, key).unwrap_or_else(|| self.state.key_policy(key))
             }),
-            grants: self
-                .state
-                .grant_set(&key.id)
-                .filter(|_| policy_applies)
-                .map(|grants| (grants, grant_use)),
+            grants: grants.filter(|_| policy_applies).map(|grants| (grants, grant_use)),
             key: Some(key),
             tags: Some(&key.tags),
             ..check
@@ -291,7 +291,7 @@ impl<'a> Check<'a> {
     ) -> Result<(), KmsError> {
         let denied = |by, reason: &str| self.requester.denied_on(by, self.action, subject, reason);
         let refusal = match self.within_budget(decisions, |budget| self.verdict(budget))? {
-            Ok(_) if let Some(reason) = self.link_denial() => {
+            Ok(_) if let Some(reason) = self.fixed_denial() => {
                 let explanation =
                     self.within_budget(decisions, |budget| self.explain_policies(budget))?;
                 let denial =
@@ -347,7 +347,7 @@ impl<'a> Check<'a> {
             explanation.remedy.text = "Nobody can change an AWS managed key or its policy. Only its own account can use it, \
                  through its service. For other rules, use a customer managed key.".to_owned();
         }
-        self.limit_by_links(explanation)
+        self.limit_by_fixed_rules(explanation)
     }
 }
 

@@ -162,7 +162,7 @@ impl Caller {
     pub(crate) fn access_key_id(&self) -> Option<&str> {
         match self.issuer {
             Issuer::AccessKey => std::str::from_utf8(&self.serial).ok(),
-            Issuer::Own | Issuer::Region(_) | Issuer::Outside(_) => None,
+            Issuer::Own | Issuer::Region(_) | Issuer::Outside(_) | Issuer::Registered => None,
         }
     }
 }

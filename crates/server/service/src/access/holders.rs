@@ -41,7 +41,8 @@ pub(crate) fn holders_of(state: &State, caller: &Caller) -> Holders {
             key.into_iter().chain(signer).fold(own, |all, key| with_holders_of_key(all, key))
         }
         // Principals of other Regions neither ask, nor approve, nor obtain credentials that could.
-        Issuer::Region(_) => own,
+        // Nor can KMIP clients, whose certificates work only on their own port.
+        Issuer::Region(_) | Issuer::Registered => own,
     }
 }
 

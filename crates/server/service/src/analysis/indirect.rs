@@ -66,7 +66,7 @@ impl<'a> Roles<'a> {
                 let requester = &self.all[at];
                 // A session has the limits of its source's link.
                 if !std::mem::replace(&mut is_known[at], true)
-                    && (Check { requester, ..*check }).link_denial().is_none()
+                    && (Check { requester, ..*check }).fixed_denial().is_none()
                 {
                     steps.push(step(at));
                     roles.extend(self.role_of(requester));

@@ -49,11 +49,13 @@ impl Target {
             .filter(|_| ctx.requester.identity.is_operator());
         let key = KeyResolver { state, region, account: account.unwrap_or(ctx.account) }
             .own_key(&KeyName { text, member: "keyId", alias: true })?;
-        Ok(Self::new(region, key))
+        Ok(Self::new(state, region, key))
     }
 
-    pub(super) fn new(region: &Region, key: &Arc<Key>) -> Self {
+    pub(super) fn new(state: &keyward_state::State, region: &Region, key: &Arc<Key>) -> Self {
+        let serves_kmip = state.object_rows(key.id) > 0 || state.client_grants(&key.id).is_some();
         let mut actions: Vec<_> = kms_actions().filter(|(one, _)| applies(*one, key)).collect();
+        actions.retain(|(one, _)| serves_kmip || !one.is_about_objects());
         actions.sort_by_key(|(operation, _)| match operation.plane() {
             Plane::Use => 0,
             Plane::Manage => 1,
@@ -168,7 +170,7 @@ impl Analysis {
     /// Returns the verdict of [`Self::could`].
     pub(super) fn reach(&self, check: &Check<'_>) -> Reach {
         match self.break_glass(check) {
-            _ if check.link_denial().is_some() => Reach::Never,
+            _ if check.fixed_denial().is_some() => Reach::Never,
             Some(true) => Reach::Always,
             Some(false) => Reach::Sometimes,
             None if self.is_hidden(check.requester) => {

@@ -288,7 +288,7 @@ impl<'a> Questions<'a> {
         chooses_resource: bool,
     ) -> Result<Answer, KmsError> {
         self.clock.map_or(Ok(()), Clock::check)?;
-        if let Some(reason) = check.link_denial() {
+        if let Some(reason) = check.fixed_denial() {
             return Ok(Err(format!("{} is denied because {reason}.", check.action)));
         }
         let context =

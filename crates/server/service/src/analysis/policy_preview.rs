@@ -109,7 +109,7 @@ impl Analysis {
             self.until_late(subjects.iter().flat_map(|subject| &subject.requesters)).any(|one| {
                 let check = with_policy(target.check(one, PUT_POLICY), policy);
                 !self.state.is_break_glass_role(&one.identity.principal.arn)
-                    && check.link_denial().is_none()
+                    && check.fixed_denial().is_none()
                     && reach_of(&check.request()).0 != Reach::Never
             });
         let roles = Roles::new(self);
@@ -185,7 +185,7 @@ impl Analysis {
     fn change(&self, check: &Check<'_>, versions: &[Version<'_>; 2]) -> Option<Change> {
         // Another account cannot be allowed this operation.
         check.policy?;
-        if check.link_denial().is_some() {
+        if check.fixed_denial().is_some() {
             return None;
         }
         if self.break_glass(check).is_some() {

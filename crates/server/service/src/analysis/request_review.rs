@@ -57,7 +57,7 @@ impl<E: NodeEnv> Analyses<E> {
                 KmsError::not_found("the key is deleted already: deny the request")
             })?;
             let (target, calls) = (
-                Target::new(ctx.requester.region, key),
+                Target::new(ctx.state, ctx.requester.region, key),
                 self.calls_if(ctx, &[key.id], true).await?,
             );
             let (latest, silent) = self.with_latest_uses(ctx, keys).await?;

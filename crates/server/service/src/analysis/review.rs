@@ -54,7 +54,9 @@ impl Analysis {
             if last.is_some() && (!self.has_time() || review.tables.bytes > PAGE_BYTES) {
                 break;
             }
-            reviewed.extend(review.key(&Target::new(&self.region, key), &calls.by_key[&key.id]));
+            reviewed.extend(
+                review.key(&Target::new(&self.state, &self.region, key), &calls.by_key[&key.id]),
+            );
             last = Some(key.id);
         }
         let (Tables { names, sets, .. }, assumable_by) = (review.tables, review.assumable_by);

@@ -77,6 +77,16 @@ impl<E: NodeEnv> Certificates<E> {
                 expiries.next_caller = Some(expiries.next_caller.map_or(at, |next| next.min(at)));
             }
         }
+        let is_on = |arn| state.principal(arn).is_some_and(|it| is_enabled(it));
+        for client in state.kmip_clients().filter(|it| is_on(&it.arn)) {
+            let Some(last) = client.certificates.iter().max_by_key(|it| it.not_after) else {
+                continue;
+            };
+            let at = last.not_after;
+            if now < at && is_soon(at, Some(at.0 - last.added.0), now) {
+                expiries.expiring_callers.push((at, client.arn.clone()));
+            }
+        }
         expiries.expiring_callers.sort();
         expiries
     }

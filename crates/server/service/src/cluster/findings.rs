@@ -11,7 +11,7 @@ use keyward_state::State;
 use super::Cluster;
 
 /// The names of all findings.
-pub const FINDINGS: [&str; 12] = [
+pub const FINDINGS: [&str; 13] = [
     BEHIND,
     AUDIT_DISK,
     TIME,
@@ -24,6 +24,7 @@ pub const FINDINGS: [&str; 12] = [
     HSM,
     UNMERGED,
     STORE,
+    KMIP,
 ];
 pub(super) const BEHIND: &str = "node-behind";
 const AUDIT_DISK: &str = "audit-disk-slow";
@@ -37,6 +38,7 @@ const STALLED: &str = "changes-stalled";
 const HSM: &str = "hsm-down";
 const UNMERGED: &str = "backup-unmerged";
 const STORE: &str = "backup-store-lost";
+const KMIP: &str = "kmip-certificate";
 
 pub(super) const BEHIND_TEXT: &str =
     "it has not applied the latest changes: check its disk, and its link to the leader";
@@ -229,6 +231,7 @@ impl<E: NodeEnv> Cluster<E> {
                     )
                 }),
             ),
+            (KMIP, Duration::ZERO, crate::certificates::kmip_port::fault(state, self.host.now())),
         ]
     }
 

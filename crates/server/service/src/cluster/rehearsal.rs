@@ -1,10 +1,11 @@
-//! Proves that the keys of a rehearsal work, by using each key material once.
+//! Proves that the keys of a rehearsal work, by using each key material once, and opening each object.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_hsm::{
     BackingKey, CanonicalContext, Hsm, HsmError, KeyOperation, ParsedCiphertext, SealedToken,
+    StoredObject,
 };
 use keyward_model::{AccountId, KeyId, KeyMaterialId, KeyType, KmsError, key_arn};
 use keyward_raft::NodeEnv;
@@ -139,11 +140,12 @@ impl<E: NodeEnv> Cluster<E> {
         let domain_key = token.domain_key_id().ok_or("its sealed token is damaged")?;
         self.host.open_domain_key(state, domain_key).await.map_err(|error| error.to_string())?;
         let hsm = Arc::clone(&self.host.hsm);
-        let (key, key_type) = (key.id, key.key_type);
+        let (key, key_type, state) = (key.id, key.key_type, state.clone());
         let test = move || {
             hsm.evict(&material);
             let unsealed = hsm.unseal(key, material, &token).map_err(|error| error.to_string())?;
-            let result = exercise(&hsm, &unsealed, key_type);
+            let result = exercise(&hsm, &unsealed, key_type)
+                .and_then(|()| open_objects(&hsm, &unsealed, &state));
             hsm.evict(&material);
             result.map_err(|error| error.to_string())
         };
@@ -156,6 +158,23 @@ fn parse_marker(marker: &str) -> Result<(AccountId, KeyId), KmsError> {
     parts
         .and_then(|(account, key)| Some((account.parse().ok()?, key.parse().ok()?)))
         .ok_or_else(|| KmsError::validation("Marker must be the NextMarker of an earlier response"))
+}
+
+/// Opens each object that this material seals, and fails for one whose material the key lacks.
+fn open_objects(hsm: &Hsm, key: &BackingKey, state: &State) -> Result<(), Cause> {
+    let has = |material| state.has_token(&key.key_id(), &material);
+    for object in state.objects_of(key.key_id(), "").filter(|it| !it.is_purged()) {
+        let material = object.content.material_id().filter(|it| has(*it));
+        if material.is_none_or(|it| it == key.material_id()) {
+            let opened = hsm.open_object(StoredObject {
+                key,
+                id: object.bound_id(),
+                content: &object.content,
+            });
+            opened.map_err(|error| format!("object {} does not open: {error}", object.id))?;
+        }
+    }
+    Ok(())
 }
 
 /// Runs an operation that fits the key, and then the one that checks its result.

@@ -172,8 +172,8 @@ pub(crate) fn parameters_of(
             Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => {
                 return;
             }
+            Member::Text(_) | Member::Bytes(_) if member.secret => "[secret]".to_owned(),
             Member::Bytes(bytes) => format!("SHA-256 {}", hex::encode(sha256(bytes))),
-            Member::Text(_) if member.secret => "[secret]".to_owned(),
             Member::Credential(credential) => {
                 format!("access key {}", credential.access_key_id)
             }

@@ -57,7 +57,7 @@ pub(crate) fn of_operation(request: &Request, key: Option<&KeyArn>) -> [u8; 32] 
             Member::Absent | Member::Flag(false) | Member::Texts([]) | Member::Tags([]) => return,
             Member::Map(pairs) if pairs.is_empty() => return,
             Member::Flag(true) => new,
-            Member::Text(_) if member.secret => new,
+            Member::Text(_) | Member::Bytes(_) if member.secret => new,
             Member::Credential(credential) => new.text(&credential.access_key_id),
             Member::Text(text) => new.text(text),
             Member::Number(number) => new.number(number.cast_unsigned()),

@@ -5,7 +5,7 @@ use keyward_audit::Value;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, Destruction, State};
+use keyward_state::{Command, Destruction, ObjectCommand, State};
 
 use super::Keys;
 
@@ -87,6 +87,38 @@ impl<E: NodeEnv> Keys<E> {
                 tracing::debug!(%key, "waiting until a majority of clocks has passed the date");
             } else if let Err(error) = self.destroy(state, due, self.host.step_deadline()).await {
                 tracing::warn!(%key, %error, "failed to delete a key or its material; trying again");
+            }
+        }
+    }
+
+    /// Purges the destroyed objects that are due, with the same caution.
+    pub(crate) async fn purge_objects(&self, state: &State) {
+        let node = &self.host.node;
+        let can_act = !node.is_recovering() && self.host.audit.check().is_ok();
+        let Some(since) = self.witness_time().filter(|_| can_act) else { return };
+        let now = node.region_now();
+        let due = state.purges_due(Timestamp(now.0 - node.time_in_doubt_ms())).map(|object| {
+            let date = state.purge_date(object);
+            (if date < since { since.plus_days(WAIT_DAYS) } else { date }, object)
+        });
+        let due: Vec<_> =
+            due.filter(|(from, _)| *from <= now).take(DESTRUCTIONS_PER_ROUND).collect();
+        for (from, object) in due {
+            if !node.majority_past(from) {
+                continue;
+            }
+            let (key, id) = (object.key, &*object.id);
+            let command = ObjectCommand::Purge(key, id.into(), object.destroyed);
+            match self.host.change(self.host.step_deadline(), command.into()).await {
+                Ok(_) => self.host.record_event(
+                    "PurgeObject",
+                    state,
+                    key,
+                    &[("objectId", Value::Str(id))],
+                ),
+                Err(error) => {
+                    return tracing::warn!(%key, id, %error, "failed to purge an object; trying again");
+                }
             }
         }
     }

@@ -213,7 +213,10 @@ impl<E: NodeEnv> Keys<E> {
             Reply::WaitsForReplicas => (KeyState::PendingReplicaDeletion, None),
             other => return Err(internal_error("unexpected response type", &format!("{other:?}"))),
         };
+        let objects = Some(ctx.state.object_count(permitted.key.id)).filter(|count| *count > 0);
         Ok(ScheduleKeyDeletionResponse {
+            object_count: objects.map(|count| count.try_into().unwrap_or(i32::MAX)),
+            last_used_date: objects.and(ctx.state.key_use(&permitted.key.id)).map(|it| date(it.at)),
             key_id: permitted.arn.as_str().to_owned(),
             deletion_date,
             key_state: state.name().to_owned(),

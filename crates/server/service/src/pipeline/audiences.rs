@@ -120,6 +120,9 @@ pub(super) fn of_rpc(state: &State, rpc: &Rpc, asked: &Asked<'_>) -> Audience {
         // These protect the keys and the records of all accounts.
         Subject::BackupRule | Subject::BackupStore | Subject::AuditTrail => Audience::everybody(),
         Subject::DomainKey
+        | Subject::KeyObject
+        | Subject::KeyClient
+        | Subject::KmipCertificate
         | Subject::RegionVersion
         | Subject::Leader
         | Subject::RegionTime

@@ -10,8 +10,8 @@ use crate::keys::crypto::encryption::key_of_blob;
 use crate::keys::grants::named_by_token;
 use crate::resolve::KeyResolver;
 
-/// More members than any request has.
-const MEMBERS_MAX: usize = 16;
+/// No request has more members that are recorded.
+const MEMBERS_MAX: usize = 19;
 
 /// Passes the request parameters to `record`, as CloudTrail shows them. They never contain a
 /// plaintext or a ciphertext.

@@ -56,7 +56,8 @@ pub async fn members_for_new_key(kms: &Service, policy: Json) -> Json {
         "MacAlgorithm": "HMAC_SHA_256", "KeyAgreementAlgorithm": "ECDH",
         "EncapsulationAlgorithm": "ML_KEM", "WrappingAlgorithm": "RSAES_OAEP_SHA_256",
         "WrappingKeySpec": "RSA_2048", "GranteePrincipal": USER, "RetiringPrincipal": USER,
-        "Operations": ["Decrypt"],
+        "Operations": ["Decrypt"], "ObjectId": "1", "ObjectType": "SecretData", "Mode": "GCM",
+        "ClientName": "disk",
     });
     let blobs = "Plaintext Message Signature Mac PublicKey ImportToken EncryptedKeyMaterial";
     blobs.split(' ').for_each(|name| body[name] = "AQID".into());
@@ -117,6 +118,8 @@ async fn every_operation_is_open_to_exactly_the_callers_that_it_declares() {
                 false => members_for_new_key(kms, policy).await,
             };
             let result = call(kms, arn, operation, &members).await;
+            // None of these callers is a KMIP client.
+            let is_allowed = is_allowed && !operation.is_only_for_clients();
             assert_eq!(!is_denied(&result), is_allowed, "{operation:?} by {arn}: {result:?}");
         }
     }

@@ -5,6 +5,7 @@ use keyward_model::RegionVersion;
 use crate::command::Command;
 use crate::identities::entity::EntityChange;
 use crate::identities::oidc_provider::ProviderChange;
+use crate::keys::ObjectCommand;
 use crate::keys::rows::RotationKind;
 use crate::outcome::Outcome;
 use crate::state::State;
@@ -53,6 +54,7 @@ fn reserve_of(command: &Command) -> Option<u64> {
         | Command::AddCertificate { .. }
         | Command::IssueCertificate { create_as: None, .. }
         | Command::RenewCertificate { .. } => Some(2),
+        Command::Object(command) if matches!(&**command, ObjectCommand::Update(.., it) if it.is_revocation()) => Some(2),
         // Whoever cleans up needs credentials.
         Command::CreateSession { .. } | Command::CreateAccessKey { .. } => Some(1),
         _ => Some(0),

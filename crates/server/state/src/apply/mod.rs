@@ -217,6 +217,7 @@ impl Tx<'_, State> {
                 self.cluster().put_root_kinds(kinds.clone());
                 DONE
             }
+            Command::Object(command) => self.keys().run_object_command(command),
             Command::RegisterRoot { root, node } => self.cluster().register_root(root, *node),
             Command::RemoveRoot { root } => self.cluster().remove_registered_root(root),
             Command::RemoveNodeRoots { node } => self.cluster().remove_node_roots(*node),

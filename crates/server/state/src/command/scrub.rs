@@ -7,8 +7,8 @@ use super::Command;
 use crate::state::State;
 
 impl Command {
-    /// Removes imported material, or a store's credential, from the command unless `state` still has
-    /// it. `state` must include the command. Returns whether the command changed.
+    /// Removes imported material, a store's credential or an object's content from the command unless
+    /// `state` still has it. `state` must include the command. Returns whether the command changed.
     pub fn scrub_import(&mut self, state: &State) -> bool {
         match self {
             Self::ImportMaterial { key, material, token, .. }
@@ -18,6 +18,7 @@ impl Command {
                 true
             }
             Self::KeyStore(command) => command.scrub_credential(state),
+            Self::Object(command) => command.scrub(state),
             _ => false,
         }
     }

@@ -50,7 +50,10 @@ pub(super) fn deletion<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) ->
         ),
         false => format!("PendingDeletion, for {days} days"),
     };
-    vec![
+    let objects = Some(state.object_count(key.id)).filter(|count| *count > 0);
+    let objects =
+        objects.map(|count| Effect::new("objects", Some(count.to_string()), None::<&str>));
+    let of_key = [
         Effect::new("key state", Some(key.state.name()), Some(after)),
         Effect::kept("aliases", list(state.alias_names(key.id))),
         Effect::kept(
@@ -58,7 +61,8 @@ pub(super) fn deletion<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) ->
             Some(state.grant_count(&key.id)).filter(|it| *it > 0).map(|it| it.to_string()),
         ),
         Effect::kept("Regions", list(state.regions_of(key))),
-    ]
+    ];
+    of_key.into_iter().chain(objects).collect()
 }
 
 pub(super) fn description<'a>(_: &'a State, asked: &Asked<'a>, key: &'a Key) -> Vec<Effect<'a>> {

@@ -28,11 +28,13 @@ pub fn built_in_policies(version: RegionVersion) -> &'static [Arc<Entity>] {
     static BEFORE_KEY_STORES: LazyLock<Vec<Arc<Entity>>> =
         LazyLock::new(|| all(RegionVersion::WEB_IDENTITY));
     static POLICIES: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| all(RegionVersion::AUDITORS));
+    static WITH_OBJECTS: LazyLock<Vec<Arc<Entity>>> = LazyLock::new(|| all(RegionVersion::OBJECTS));
     match version {
         _ if version < RegionVersion::SAFE_RETRIES => &BEFORE_KEY_STORES[..OLDEST_COUNT],
         _ if version < RegionVersion::KEY_STORES => &BEFORE_KEY_STORES,
         _ if version < RegionVersion::AUDITORS => &POLICIES[..POLICIES.len() - 1],
-        _ => &POLICIES,
+        _ if version < RegionVersion::OBJECTS => &POLICIES,
+        _ => &WITH_OBJECTS,
     }
 }
 
@@ -40,6 +42,9 @@ pub fn built_in_policies(version: RegionVersion) -> &'static [Arc<Entity>] {
 fn all(version: RegionVersion) -> Vec<Arc<Entity>> {
     let actions = |access: &[Access]| actions(access, version);
     let both = Access::KeyAdministratorOrUser;
+    let of_clients = [Operation::UpdateObject, Operation::DestroyObject].map(Operation::action);
+    let mut uses = actions(&[Access::KeyUser]);
+    uses.extend(of_clients.iter().filter(|_| version >= RegionVersion::OBJECTS));
     let auditor = [
         "keyward:ExplainRequest",
         "keyward:SimulateRequest",
@@ -52,7 +57,7 @@ fn all(version: RegionVersion) -> Vec<Arc<Entity>> {
     let oldest: [_; OLDEST_COUNT] = [
         policy(KEY_USER, "Allow", &actions(&[Access::KeyUser, both])),
         policy(KEY_ADMINISTRATOR, "Allow", &actions(&[Access::KeyAdministrator, both])),
-        policy(DENY_KEY_USE, "Deny", &actions(&[Access::KeyUser])),
+        policy(DENY_KEY_USE, "Deny", &uses),
         policy("KeywardAccessAuditor", "Allow", &auditor),
         policy("IAMFullAccess", "Allow", &["iam:*"]),
         policy("AmazonS3FullAccess", "Allow", &["s3:*"]),

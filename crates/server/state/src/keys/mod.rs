@@ -1,4 +1,4 @@
-//! KMS keys with their materials, aliases, grants, tombstones and replication rows.
+//! KMS keys with their materials, aliases, grants, tombstones, replication rows and objects.
 
 pub(crate) mod apply;
 pub(crate) mod destructions;
@@ -6,6 +6,7 @@ pub(crate) mod grants;
 pub(crate) mod import;
 mod key_map;
 pub(crate) mod multi_region;
+pub(crate) mod objects;
 mod queries;
 pub(crate) mod replica_deletion;
 pub(crate) mod rows;
@@ -34,6 +35,10 @@ pub use self::import::{Import, ImportOptions, ImportType, MaterialDeletion};
 pub use self::multi_region::{
     Epoch, InitialProperties, KeyUpdate, KeyView, Lineage, MultiRegionKey, OfferId, PrimaryOffer,
     RelatedKey, ReplicationState, SharedProperties, Version,
+};
+pub use self::objects::{
+    Attributes, ClientCertificate, KmipClient, Object, ObjectChange, ObjectCommand, ObjectDates,
+    ObjectForm, ObjectKind, ObjectState, PortCertificate, Transition,
 };
 pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
@@ -76,6 +81,10 @@ pub struct KeysPart {
     /// until it is needed.
     deletion_secret: Option<DeletionSecret>,
     multi_region: RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>>,
+    objects: objects::Objects,
+    last_object_purge: u64,
+    clients: objects::clients::Clients,
+    port_certificate: Option<Arc<PortCertificate>>,
 }
 
 impl KeysPart {
@@ -130,9 +139,14 @@ pub(crate) const ROWS: &[Declaration] = &[
     rows::AliasesTable::DECLARATION,
     grants::GrantsTable::DECLARATION,
     rows::TokensTable::DECLARATION,
+    objects::rows::ObjectsTable::DECLARATION,
+    objects::rows::ObjectPurgeRow::DECLARATION,
+    objects::clients::KmipClientsTable::DECLARATION,
+    objects::port::PortCertificateRow::DECLARATION,
 ];
 
 pub(crate) fn check(state: &KeysPart, found: &mut Found) {
+    objects::check(state, found);
     for key in state.keys() {
         let mut unless = |holds, fault| found.unless(holds, "key", key.id, fault);
         let needs_none = key.key_type.origin.is_imported() || key.store.is_some();

@@ -112,7 +112,7 @@ impl KeysPart {
     pub fn deletion_count(&self) -> u64 {
         let of_key = self.deletions.last().map_or(0, |(number, _)| *number);
         let of_material = self.material_deletions.last().map_or(0, |(number, _)| *number);
-        of_key.max(of_material).max(self.last_credential_deletion())
+        of_key.max(of_material).max(self.last_credential_deletion()).max(self.last_object_purge)
     }
 
     /// Returns the tombstones of the keys that were deleted after the deletion with that number.

@@ -172,7 +172,7 @@ impl Tx<'_, KeysPart> {
         self.batch.put_bytes::<TokensTable>(material, token.to_vec());
     }
 
-    /// Removes a key with its tokens, aliases, grants and last use.
+    /// Removes a key with its tokens, aliases, grants, objects, clients and last use.
     pub(crate) fn remove_key(&mut self, key: &Key) {
         // Ids of material that was never imported here come from another Region, without proof. They
         // can be the ids of another key's materials.
@@ -185,6 +185,7 @@ impl Tx<'_, KeysPart> {
         for grant in self.state.grants_of(key.id, None).cloned().collect::<Vec<_>>() {
             self.remove_grant(&grant);
         }
+        self.remove_objects_of(key.id);
         if self.state.key_uses.remove_mut(&key.id) {
             self.batch.delete::<KeyUsesTable>(&key.id);
         }

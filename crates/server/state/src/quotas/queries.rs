@@ -42,6 +42,9 @@ impl QuotasPart {
         if quota.name.needs_key_stores() {
             self.version().require(RegionVersion::KEY_STORES, "a quota for custom key stores")?;
         }
+        if quota.name.needs_objects() {
+            self.version().require(RegionVersion::OBJECTS, "a quota for objects")?;
+        }
         match &quota.name.scope {
             Scope::KeyStore(id) if self.key_store(id).is_none() => {
                 Err(KmsError::not_found(format!(

@@ -46,6 +46,10 @@ pub struct MergedKeys {
     pub lost_keys: BTreeMap<KeyId, LossCause>,
     /// Materials that are not restored, although their keys are.
     pub lost_materials: BTreeMap<(KeyId, KeyMaterialId), LossCause>,
+    /// Objects that the backup lacks, and that are restored, by their keys and ids.
+    pub objects: BTreeSet<(KeyId, Arc<str>)>,
+    /// Objects that are not restored.
+    pub lost_objects: BTreeMap<(KeyId, Arc<str>), LossCause>,
     /// Keys that are disabled although their newest version is not: siblings disagree about them,
     /// or a part of that version is lost.
     pub closed_keys: BTreeSet<KeyId>,

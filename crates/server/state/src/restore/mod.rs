@@ -3,7 +3,7 @@
 //!
 //! * `sources.rs` reads what else is left of the Region, and `timeline.rs` orders it, if need be with
 //!   `guesses.rs`.
-//! * `keys.rs` merges its keys, with `materials.rs` and `attachments.rs`.
+//! * `keys.rs` merges its keys, with `materials.rs` and `attachments.rs`. `objects.rs` merges their objects.
 //! * `entities.rs` merges IAM entities, and `revocations.rs` the other restrictions.
 //! * `going_back.rs` keeps only the material and the restrictions of a later state.
 //! * `operators.rs` adds an operator, and `rehearsal.rs` isolates a test copy.
@@ -15,6 +15,7 @@ mod going_back;
 pub(crate) mod guesses;
 pub(crate) mod keys;
 mod materials;
+mod objects;
 mod operators;
 pub(crate) mod rehearsal;
 pub(crate) mod revocations;
@@ -163,6 +164,7 @@ impl Tx<'_, State> {
         self.cluster().clear_fault_rules(None)?;
         for later in timeline.news() {
             self.keep_revoked(later, &mut ended)?;
+            self.keep_clients_removed(later, &mut ended);
             self.keep_store_restrictions(later, &certainly_deleted);
             self.records().keep_authors(later);
             self.cluster().keep_retirements(later);
@@ -170,6 +172,8 @@ impl Tx<'_, State> {
         if !plan.later.is_empty() {
             self.merge_entities(&timeline, &mut ended);
             self.merge_keys(&timeline, plan, &mut ended)?;
+            self.merge_objects(&timeline, &mut ended.merged);
+            self.keep_port_certificate(timeline.newest());
             entities::list_lost_callers(&timeline, &mut ended);
         }
         self.disconnect_restored_stores(&mut ended);
@@ -199,7 +203,9 @@ impl Tx<'_, State> {
             self.cluster()
                 .put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
         }
-        let is_whole = ended.merged.lost_keys.is_empty() && ended.merged.lost_materials.is_empty();
+        let is_whole = ended.merged.lost_keys.is_empty()
+            && ended.merged.lost_materials.is_empty()
+            && ended.merged.lost_objects.is_empty();
         // What a source has merged does not count: it took no revocation of a row that it lacked.
         for source in plan.later.iter().filter(|_| is_whole) {
             if Some(source.journal().head()) != plan.incomplete {

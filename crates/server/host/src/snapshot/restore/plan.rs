@@ -165,11 +165,15 @@ impl Plan {
         Ok((RealEnv.blocking(work_out).await?, offline_hsm))
     }
 
-    /// Returns the keys that are known to be lost, or to have lost material.
+    /// Returns the keys that are known to be lost, or to have lost material or objects.
     pub fn lost_keys(&self) -> BTreeSet<KeyId> {
         let (merged, audit) = (&self.ended.merged, &self.audit);
         let of_materials = merged.lost_materials.keys().map(|(key, _)| key);
-        let in_sources = merged.lost_keys.keys().chain(of_materials);
+        let in_sources = merged
+            .lost_keys
+            .keys()
+            .chain(of_materials)
+            .chain(merged.lost_objects.keys().map(|(key, _)| key));
         in_sources.chain(&audit.keys).chain(audit.materials.keys()).copied().collect()
     }
 }

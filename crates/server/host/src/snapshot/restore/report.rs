@@ -158,6 +158,7 @@ impl Report<'_> {
         let Plan { changes, result, ended, .. } = self.plan;
         let merged = &ended.merged;
         let materials = merged.materials.iter().filter(|(key, _)| !merged.keys.contains(key));
+        let objects = merged.objects.iter().map(|(key, id)| format!("{key} object {id}"));
         let without_material = changes.deleted_materials.iter();
         let without_material = without_material.filter(|(key, it)| !result.has_token(key, it));
         let without_material: BTreeSet<&KeyId> = without_material.map(|(key, _)| key).collect();
@@ -165,7 +166,8 @@ impl Report<'_> {
         let aliases = merged.changed_aliases.iter().map(|(account, it)| format!("{account} {it}"));
         fields![
             KeysMerged = strings(&merged.keys),
-            KeyMaterialsMerged = strings(materials.map(|(key, it)| format!("{key} {it}"))),
+            KeyMaterialsMerged =
+                strings(materials.map(|(key, it)| format!("{key} {it}")).chain(objects)),
             DeletedLater = strings(changes.deleted.iter().map(|tombstone| tombstone.key)),
             MaterialDeletedLater = strings(without_material),
             Resurrected = strings(resurrected),
@@ -202,6 +204,7 @@ impl Report<'_> {
         let merged = &ended.merged;
         let keys: BTreeSet<&KeyId> = merged.lost_keys.keys().chain(&audit.keys).collect();
         let known = merged.lost_materials.keys().map(|(key, it)| format!("{key} {it}"));
+        let objects = merged.lost_objects.keys().map(|(key, id)| format!("{key} object {id}"));
         let recorded = audit.materials.iter();
         let recorded = recorded.map(|(key, at)| format!("{key} (added {})", format_time(*at)));
         let mut undone: Vec<_> = audit.restrictions.iter().collect();
@@ -213,7 +216,7 @@ impl Report<'_> {
             AccessKeysLost = strings(&ended.lost_access_keys),
             GrantsLost = grants(&(&merged.omitted_grants - &audit.revoked_grants)),
             RevocationsLost = strings(undone),
-            KeyMaterialsLost = strings(known.chain(recorded)),
+            KeyMaterialsLost = strings(known.chain(recorded).chain(objects)),
             KeysLost = strings(keys)
         ]
     }

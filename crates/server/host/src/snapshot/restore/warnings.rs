@@ -53,8 +53,12 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
     let unmerged = plan.ends.unmerged.iter();
     warnings.extend(unmerged.map(|end| format!("KEYS AND REVOCATIONS MAY BE LOST: {end}.")));
     let merged = &plan.ended.merged;
-    let causes: BTreeSet<_> =
-        merged.lost_keys.values().chain(merged.lost_materials.values()).collect();
+    let causes: BTreeSet<_> = merged
+        .lost_keys
+        .values()
+        .chain(merged.lost_materials.values())
+        .chain(merged.lost_objects.values())
+        .collect();
     warnings.extend(causes.into_iter().map(|cause| {
         let why = match cause {
             LossCause::Unopened if args.later.with_gaps.is_some() => {

@@ -97,7 +97,7 @@ impl Decisions {
 impl Check<'_> {
     /// Returns whether [`Self::enforce`] would pass. It must run in a search.
     pub(crate) fn passes(&self) -> bool {
-        self.verdict(&Budget::unlimited()).is_ok() && self.link_denial().is_none()
+        self.verdict(&Budget::unlimited()).is_ok() && self.fixed_denial().is_none()
     }
 
     /// Like [`Decisions::within_budget`], and notes whose resource the work is for.

@@ -1,5 +1,6 @@
 //! The limits of narrow links. They apply to every decision about a caller whose principal belongs
-//! to another Region, or whose session derives from such a principal. No policy lifts them.
+//! to another Region, or whose session derives from such a principal. No policy lifts them, nor
+//! the rule that only a key's clients get its objects.
 
 use keyward_api::Operation;
 use keyward_api::actions::{self, ACTIONS};
@@ -9,6 +10,8 @@ use keyward_policy::{Explanation, Finding, Side};
 use keyward_state::{LinkTrust, State, TrustedKeys};
 
 use super::{Check, Requester};
+
+const NO_CLIENT: &str = "only a KMIP client of the key can do that";
 
 impl<'a> Requester<'a> {
     /// Returns the narrow links through which the caller counts here.
@@ -81,8 +84,24 @@ fn shows_all_keys(permission: &str) -> bool {
 }
 
 impl Check<'_> {
+    /// Returns why no policy can allow this, if so.
+    pub(crate) fn fixed_denial(&self) -> Option<String> {
+        self.link_denial().or_else(|| self.needs_client().then(|| NO_CLIENT.to_owned()))
+    }
+
+    /// Returns whether the action is only for the clients of its key, and the caller is none.
+    fn needs_client(&self) -> bool {
+        let Some(key) = self.key.filter(|_| self.action.ends_with("Object")) else { return false };
+        let Requester { state, identity, .. } = self.requester;
+        let client = state.kmip_client(&identity.principal.arn).filter(|it| it.key == key.id);
+        !client.is_some_and(|it| it.user_id == identity.id() && identity.is_local(state))
+            && Operation::ALL
+                .iter()
+                .any(|it| it.is_only_for_clients() && it.action() == self.action)
+    }
+
     /// Returns why a link does not grant this, if so.
-    pub(crate) fn link_denial(&self) -> Option<String> {
+    fn link_denial(&self) -> Option<String> {
         let Requester { state, identity, .. } = self.requester;
         self.requester.narrow_links().find_map(|(region, trust)| {
             if !trust.accounts.contains(&self.account) {
@@ -117,21 +136,24 @@ impl Check<'_> {
         })
     }
 
-    /// Replaces an explanation that allows, if a link does not grant this.
-    pub(super) fn limit_by_links(&self, explanation: Explanation) -> Explanation {
-        let Some(reason) = self.link_denial().filter(|_| explanation.allowed) else {
+    /// Replaces an explanation that allows, if no policy can allow this.
+    pub(super) fn limit_by_fixed_rules(&self, explanation: Explanation) -> Explanation {
+        let Some(reason) = self.fixed_denial().filter(|_| explanation.allowed) else {
             return explanation;
         };
         let finding = |text| Finding::plain(Side::Caller, text);
+        let remedy = match self.link_denial() {
+            Some(_) => {
+                "Call as a principal of this Region, or ask an operator to change the link with \
+                 `keyward region trust`."
+            }
+            None => "Call as a client of the key: see `keyward kmip client add`.",
+        };
         Explanation {
             allowed: false,
             conditional: false,
             findings: vec![finding(format!("The policies allow it, but {reason}."))],
-            remedy: finding(
-                "Call as a principal of this Region, or ask an operator to change the link with \
-                 `keyward region trust`."
-                    .to_owned(),
-            ),
+            remedy: finding(remedy.to_owned()),
         }
     }
 }

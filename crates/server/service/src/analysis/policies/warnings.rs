@@ -133,7 +133,7 @@ impl Analysis {
         let arn = &key_arn(&self.region, key.account, key.id);
         let can = |one: &Requester<'_>, action| {
             let check = one.key_check(action, key, arn, GrantUse::Context(&NO_CONTEXT));
-            !self.is_late() && check.link_denial().is_none() && could(&check.request()).allowed
+            !self.is_late() && check.fixed_denial().is_none() && could(&check.request()).allowed
         };
         let mut warnings = self.linter(arn).bound(self.state.key_policy(key));
         let [put_policy, delete] = [Operation::PutKeyPolicy, Operation::ScheduleKeyDeletion]

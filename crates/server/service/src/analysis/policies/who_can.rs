@@ -87,7 +87,7 @@ impl Analysis {
         Ok(response.into())
     }
 
-    /// Returns the ARNs that the key's grants or these policies name.
+    /// Returns the ARNs that the key's grants, its clients or these policies name.
     pub(in crate::analysis) fn named<'a>(
         &'a self,
         key: &Key,
@@ -99,7 +99,8 @@ impl Analysis {
             PrincipalName::Arn(arn) | PrincipalName::RoleSession { arn, .. } => Some(arn.as_str()),
             _ => None,
         });
-        grantees.chain(arns).collect()
+        let clients = self.state.kmip_clients_of(key.id).map(|client| client.arn.as_str());
+        grantees.chain(clients).chain(arns).collect()
     }
 
     /// Returns the role sessions among these ARNs.
@@ -146,7 +147,7 @@ impl Analysis {
         check: &Check<'_>,
         is_named: bool,
     ) -> Option<(String, Explanation)> {
-        if check.link_denial().is_some() {
+        if check.fixed_denial().is_some() {
             return None;
         }
         let (identity, account) = (&check.requester.identity, check.requester.account());

@@ -112,14 +112,14 @@ impl<E: NodeEnv> Keys<E> {
         Ok(GenerateRandomResponse { plaintext })
     }
 
-    fn new_data_key(&self, length: usize) -> SecretBytes {
+    pub(in crate::keys) fn new_data_key(&self, length: usize) -> SecretBytes {
         let mut data_key = SecretBytes::new(vec![0; length]);
         self.host.entropy.fill(&mut data_key);
         data_key
     }
 
     /// Returns a new public key and its private key.
-    async fn new_key_pair(
+    pub(in crate::keys) async fn new_key_pair(
         &self,
         ctx: &CallContext<'_>,
         spec: KeySpec,

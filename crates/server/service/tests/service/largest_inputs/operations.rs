@@ -4,8 +4,10 @@ use std::time::Duration;
 
 use base64::prelude::{BASE64_STANDARD, Engine};
 use keyward_api::{Operation, decode_json, validate};
+use keyward_authority::{requested_key, signing_request};
 use keyward_env::{Env, OsEntropy, RealEnv};
 use keyward_model::WrappingAlgorithm;
+use keyward_model::limits::{OBJECT_ATTRIBUTES_MAX, OBJECT_BYTES_MAX};
 use serde_json::{Value as Json, json};
 
 use super::rpcs::CLUSTER;
@@ -16,11 +18,15 @@ use crate::fake_token::PIN;
 
 /// Makes calls in turn. The members of each response go into the later requests.
 async fn in_turn(meter: &Meter, body: &mut Json, operations: &[Operation]) {
+    in_turn_as(meter, USER, body, operations).await;
+}
+
+async fn in_turn_as(meter: &Meter, arn: &str, body: &mut Json, operations: &[Operation]) {
     for &operation in operations {
         // Compiles the patterns, which happens only once.
         drop(validate(&decode_json(operation, body.to_string().as_bytes()).unwrap()));
         let response =
-            meter.measure(operation.name(), call(&meter.kms, USER, operation, body)).await;
+            meter.measure(operation.name(), call(&meter.kms, arn, operation, body)).await;
         for (name, value) in response.as_object().into_iter().flatten() {
             body[name] = value.clone();
         }
@@ -90,6 +96,41 @@ async fn of_a_store(meter: &Meter) {
     in_turn(meter, &mut body, &[O::DeleteCustomKeyStore]).await;
 }
 
+async fn of_objects(meter: &Meter, key: &Json) {
+    use Operation as O;
+    let (kms, client) = (&meter.kms, USER.replace("app", "kmip/disk"));
+    kms.certificates.open_kmip_certificate(&[]).await.unwrap();
+    let public_key = requested_key(&signing_request().unwrap().1).unwrap();
+    let mut body = json!({"KeyId": key, "ClientName": "disk", "PublicKey": BASE64_STANDARD.encode(public_key)});
+    in_turn(meter, &mut body, &[O::AddKmipClient, O::ListKmipClients]).await;
+    let attributes =
+        |count: usize| Json::from_iter((0..count).map(|at| (format!("x-{at}"), "v".repeat(250))));
+    let mut object = json!({
+        "KeyId": key, "ObjectType": "SymmetricKey", "Algorithm": 3, "Length": 256, "UsageMask": 12,
+        "State": "Active", "Attributes": attributes(OBJECT_ATTRIBUTES_MAX),
+    });
+    for at in 0..100 {
+        object["ObjectId"] = format!("{at:0>127}").into();
+        in_turn(meter, &mut object, &[O::CreateObject]).await;
+    }
+    in_turn(meter, &mut json!({"KeyId": key, "Limit": 100}), &[O::ListObjects]).await;
+    let data = BASE64_STANDARD.encode([1; OBJECT_BYTES_MAX]);
+    (object["Mode"], object["Data"], object["AdditionalData"]) =
+        ("GCM".into(), json!(data), json!(data));
+    object["State"] = "Deactivated".into();
+    let of_client = [
+        O::DescribeObject,
+        O::OpenObject,
+        O::EncryptWithObject,
+        O::DecryptWithObject,
+        O::UpdateObject,
+        O::DestroyObject,
+    ];
+    in_turn_as(meter, &client, &mut object, &of_client).await;
+    in_turn(meter, &mut object, &[O::RestoreObject]).await;
+    in_turn(meter, &mut body, &[O::RemoveKmipClient]).await;
+}
+
 async fn until_store_is(meter: &Meter, state: &str) {
     until(meter, Operation::DescribeCustomKeyStores, &json!({}), |it| {
         it["CustomKeyStores"][0]["ConnectionState"] == state
@@ -110,6 +151,8 @@ async fn until(meter: &Meter, operation: Operation, body: &Json, holds: impl Fn(
 pub async fn call_all(meter: &Meter, body: Json) {
     of_other_keys(meter, &body).await;
     of_a_store(meter).await;
+    let key = call(&meter.kms, USER, Operation::CreateKey, &json!({})).await.unwrap();
+    of_objects(meter, &key["KeyMetadata"]["Arn"]).await;
     in_turn(
         meter,
         &mut body.clone(),

@@ -1,0 +1,89 @@
+//! Merges the objects of the sources into the backup, and keeps the removals of their clients.
+
+use std::sync::Arc;
+
+use keyward_model::RegionVersion;
+
+use super::keys::{LossCause, MergedKeys};
+use super::revocations::EndedAccess;
+use super::timeline::Timeline;
+use crate::keys::{ClientCertificate, Object, PortCertificate};
+use crate::state::State;
+use crate::tx::Tx;
+
+impl Tx<'_, State> {
+    /// The keys must be merged already.
+    pub(super) fn merge_objects(&mut self, timeline: &Timeline<'_>, report: &mut MergedKeys) {
+        for (object, date) in
+            timeline.states.iter().flat_map(|it| it.objects().map(|object| (object, it.date())))
+        {
+            if self.state.object(object.key, &object.id).is_some_and(|own| Arc::ptr_eq(own, object))
+            {
+                continue;
+            }
+            match self.obstacle(object, report) {
+                Ok(()) => {
+                    let new = self.keys().merge_object(object, date);
+                    report.objects.extend(new.map(|id| (object.key, id)));
+                }
+                Err(Some(cause)) if !object.is_purged() => {
+                    report.lost_objects.insert((object.key, Arc::clone(&object.id)), cause);
+                }
+                Err(_) => {}
+            }
+        }
+    }
+
+    /// Fails if the state cannot have the object. There is no cause if its key was deleted.
+    fn obstacle(&self, object: &Object, report: &MergedKeys) -> Result<(), Option<LossCause>> {
+        match self.state.key(&object.key) {
+            Some(key) if key.account != object.account => Err(Some(LossCause::Unopened)),
+            Some(_) if self.state.version() < RegionVersion::OBJECTS => {
+                Err(Some(LossCause::LaterVersion))
+            }
+            Some(_) => Ok(()),
+            None => Err(report.lost_keys.get(&object.key).copied()),
+        }
+    }
+
+    /// Removes the clients and the certificates that `later` has removed. As with principals, none that it has
+    /// added is taken over.
+    pub(super) fn keep_clients_removed(&mut self, later: &State, ended: &mut EndedAccess) {
+        let backup = self.state.clone();
+        for known in backup.kmip_clients() {
+            let row = later.kmip_client(&known.arn).filter(|it| it.created == known.created);
+            if row.is_none() && later.has_seen(&backup, known.created) {
+                ended.principals.insert(known.arn.clone());
+                self.keys().remove_kmip_client(known);
+                continue;
+            }
+            let stays = |own: &ClientCertificate| {
+                row.is_some_and(|it| {
+                    it.certificates.iter().any(|it| it.fingerprint == own.fingerprint)
+                }) || !later.has_seen(&backup, own.added)
+            };
+            let removed = known.certificates.iter().filter(|own| !stays(own));
+            ended
+                .certificates
+                .extend(removed.map(|own| (known.arn.clone(), own.fingerprint.to_vec())));
+            self.keys().keep_certificates(known, stays);
+        }
+    }
+
+    /// Takes the newest certificate of the port, which its clients know, if the restored Region can open its keys.
+    pub(super) fn keep_port_certificate(&mut self, newest: &State) {
+        let Some(row) = newest.port_certificate().filter(|it| self.fits_version(*it)) else {
+            return;
+        };
+        let is_open = |key: &crate::SealedToken| {
+            let domain_key = key.domain_key_id().and_then(|id| self.state.domain_keys.get(&id));
+            domain_key.is_some_and(|it| !self.state.is_pending_domain_key(it))
+        };
+        if self.state.port_certificate() != Some(row)
+            && is_open(&row.private_key)
+            && is_open(&row.authority_key)
+        {
+            self.keys().put_port_certificate(PortCertificate::clone(row));
+        }
+    }
+}
