@@ -26,7 +26,7 @@ def fill(found: re.Match[str]) -> str:
     expression = sources.definition(file, name)
     expression = re.sub(r"\b[A-Z]+_[A-Z_]+\b", lambda other: f"({sources.definition(file, other[0])})", expression)
     if unit == "page":
-        return " | ".join(with_unit(int(size), None) for size in re.findall(r"(?:default|max): (\d+)", expression))
+        return " | ".join(with_unit(int(size), None) for size in re.findall(r"(?:default|max): ([\d_]+)", expression))
     return " to ".join(with_unit(sources.number(end), unit) for end in expression.split("..="))
 
 

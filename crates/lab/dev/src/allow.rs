@@ -10,7 +10,7 @@ use toml::{Table, Value};
 
 use crate::region::io_failure;
 
-/// The options of `dev up` for issuers and custom key stores.
+/// The options of `dev up` for issuers, custom key stores and KMIP.
 #[derive(Args, Clone, Debug)]
 pub struct AllowArgs {
     /// Let the nodes fetch the keys of OpenID Connect issuers from these addresses or networks,
@@ -36,6 +36,9 @@ pub struct AllowArgs {
         value_parser = clap::value_parser!(u32).range(1..=PROXY_TIMEOUT_MS_MAX as i64)
     )]
     xks_timeout_ms: Option<u32>,
+    /// Serve KMIP, on each node's port + 10 [default: off, or as in an existing directory]
+    #[arg(long)]
+    pub(crate) kmip: bool,
 }
 
 /// The section, the key and the value of each setting that the options give.
@@ -70,6 +73,11 @@ impl AllowArgs {
 }
 
 impl Allowed {
+    /// Returns the setting with which a node serves KMIP on a port.
+    pub(crate) fn kmip(port: u16) -> Self {
+        Self(vec![("kmip", "listen", format!("127.0.0.1:{port}").into())])
+    }
+
     /// Changes these settings in a node's file, and keeps all others.
     pub(crate) fn write_into(&self, path: &Path) -> Result<(), Failure> {
         if self.0.is_empty() {

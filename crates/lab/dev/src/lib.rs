@@ -75,6 +75,8 @@ const RESTART_DELAY: Duration = Duration::from_secs(3);
 const OBSERVE_OFFSET: u16 = 100;
 /// The distance from a node's gRPC port to its port for AWS's protocols.
 const AWS_OFFSET: u16 = 110;
+/// The distance from a node's gRPC port to its port for KMIP.
+const KMIP_OFFSET: u16 = 10;
 
 /// The commands of `keyward dev`.
 #[derive(Subcommand)]

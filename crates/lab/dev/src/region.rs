@@ -20,7 +20,7 @@ use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
-use super::{AWS_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT, directory};
+use super::{AWS_OFFSET, KMIP_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT, directory};
 
 /// The name of the file that marks an excluded node, in its directory.
 pub(super) const EXCLUDED_FILE: &str = "excluded";
@@ -70,6 +70,11 @@ impl DevRegionConfig {
     /// Fails if a port is in use, most likely by another Region. Called before anything is created.
     pub fn check_ports(&self) -> Result<(), Failure> {
         self.ports().try_for_each(check_port)
+    }
+
+    /// Returns each node, and the port on which it can serve KMIP.
+    pub(super) fn kmip_ports(&self) -> impl Iterator<Item = (u16, u16)> {
+        (1..=self.nodes).map(|node| (node, self.port_base + node + KMIP_OFFSET))
     }
 
     /// Returns the ports of all nodes.
@@ -210,6 +215,37 @@ impl DevRegion {
         (1..=self.config.nodes).try_for_each(|node| allowed.write_into(&self.config_path(node)))
     }
 
+    /// Makes the nodes serve KMIP from their next start on.
+    pub(super) fn serve_kmip(&self) -> Result<(), Failure> {
+        let write =
+            |(node, port)| crate::allow::Allowed::kmip(port).write_into(&self.config_path(node));
+        self.config.kmip_ports().try_for_each(write)
+    }
+
+    /// Returns where the first member serves KMIP, if it does.
+    pub(super) fn kmip_endpoint(&self) -> Option<String> {
+        let file: toml::Table =
+            fs::read_to_string(self.config_path(self.first_member())).ok()?.parse().ok()?;
+        Some(file.get("kmip")?.get("listen")?.as_str()?.to_owned())
+    }
+
+    /// Waits until the Region has made the certificate of its KMIP port, without which no client can be added.
+    pub(super) async fn wait_kmip(&self) -> Result<(), Failure> {
+        let end = RealEnv.boot_now() + READY_TIMEOUT;
+        if self.kmip_endpoint().is_none() {
+            return Ok(());
+        }
+        let operator = self.client("operator", &[], HTTP_TIMEOUT)?;
+        while let Err(error) = operator.call(v1::GetKmipCertificateRequest {}).await {
+            if RealEnv.boot_now() >= end {
+                errln!("warning: KMIP is not ready: {error}");
+                break;
+            }
+            RealEnv.sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     fn node_config(&self, node: u16) -> Config {
         let port = self.config.port_base + node;
         let local = |port: u16| std::net::SocketAddr::from(([127, 0, 0, 1], port));
@@ -243,6 +279,7 @@ impl DevRegion {
                 tls: false,
                 ..AwsSection::default()
             },
+            kmip: Default::default(),
             proxy: Default::default(),
             web_identity: Default::default(),
             key_stores: Default::default(),

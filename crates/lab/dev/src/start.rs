@@ -48,6 +48,7 @@ impl Start {
         for dev_region in &self.regions {
             dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
             dev_region.wait_certificates().await?;
+            dev_region.wait_kmip().await?;
         }
         self.link().await
     }

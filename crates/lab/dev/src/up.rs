@@ -64,7 +64,7 @@ pub struct UpArgs {
     /// The options for credentials
     #[command(flatten)]
     emulation: EmulationArgs,
-    /// The options for issuers and custom key stores
+    /// The options for issuers, custom key stores and KMIP
     #[command(flatten)]
     allow: AllowArgs,
     /// The options for S3
@@ -158,6 +158,9 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Failure> {
     configs
         .iter()
         .try_for_each(|region| region.check_ports().and_then(|()| s3.check_port(region)))?;
+    for (_, port) in configs.iter().filter(|_| args.allow.kmip).flat_map(|it| it.kmip_ports()) {
+        crate::region::check_port(port)?;
+    }
     let published = args.publish.bind(&configs).await?;
     let claim = Claim::take(&args.data).await?;
 
@@ -181,6 +184,9 @@ pub(crate) async fn run(args: UpArgs) -> Result<(), Failure> {
             false => DevRegion::create(&own, new).map(|(region, it)| (region, Some(it)))?,
         };
         region.allow(&allowed)?;
+        if args.allow.kmip {
+            region.serve_kmip()?;
+        }
         regions.push(region);
         authorities.push(authority);
     }

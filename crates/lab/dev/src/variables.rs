@@ -22,6 +22,7 @@ pub(crate) async fn print(
     let aws = region.aws_environment()?;
     let mut variables =
         [&region.environment()[..], &aws, &s3::environment(data, &region.config)?].concat();
+    variables.extend(region.kmip_endpoint().map(|it| ("KEYWARD_KMIP_ENDPOINT", it)));
     if let Some(name) = principal {
         let own = credentials(&all.region(data, first)?, &name)?;
         variables.retain(|(name, _)| own.iter().all(|(replaced, _)| name != replaced));

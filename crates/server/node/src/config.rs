@@ -46,6 +46,9 @@ pub struct Config {
     /// AWS's protocols.
     #[serde(default)]
     pub aws: AwsSection,
+    /// KMIP.
+    #[serde(default, skip_serializing_if = "KmipSection::is_default")]
+    pub kmip: KmipSection,
     /// The proxies that may name the clients behind them.
     #[serde(default, skip_serializing_if = "Proxies::is_empty")]
     pub proxy: Proxies,
@@ -310,6 +313,20 @@ impl Default for AwsSection {
     }
 }
 
+/// KMIP, for storage systems and databases.
+#[derive(Clone, Copy, Debug, Default, Deserialize, Serialize)]
+#[serde(deny_unknown_fields, default)]
+pub struct KmipSection {
+    /// The address that serves it. It is not served by default.
+    pub listen: Option<SocketAddr>,
+}
+
+impl KmipSection {
+    const fn is_default(&self) -> bool {
+        self.listen.is_none()
+    }
+}
+
 /// Logs, metrics and health checks.
 #[derive(Clone, Debug, Deserialize, Serialize)]
 #[serde(deny_unknown_fields, default)]
@@ -370,6 +387,17 @@ impl TimerProfile {
 }
 
 impl Config {
+    /// Returns each setting that can open a port, with its address.
+    #[must_use]
+    pub const fn listeners(&self) -> [(&'static str, Option<SocketAddr>); 4] {
+        [
+            ("node.listen", Some(self.node.listen)),
+            ("observe.listen", self.observe.listen),
+            ("aws.listen", self.aws.listen),
+            ("kmip.listen", self.kmip.listen),
+        ]
+    }
+
     fn resolve_paths(&mut self, directory: &Path) {
         self.change_paths(&|path| *path = directory.join(&*path));
     }
@@ -424,11 +452,7 @@ impl Config {
                         1_000_000_000_000_000 to turn it off"
                 .to_owned());
         }
-        let addresses = [
-            ("node.listen", Some(self.node.listen)),
-            ("observe.listen", self.observe.listen),
-            ("aws.listen", self.aws.listen),
-        ];
+        let addresses = self.listeners();
         for (number, (name, address)) in addresses.iter().enumerate() {
             let same = addresses[..number].iter().find(|(_, other)| other == address);
             if let Some((other, Some(_))) = same {

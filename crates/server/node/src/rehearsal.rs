@@ -11,12 +11,7 @@ pub const PARENT_VARIABLE: &str = "KEYWARD_REHEARSAL_PARENT";
 /// Fails if the configuration would open a rehearsal to other machines, or to the original's
 /// callers.
 pub(crate) fn check_config(config: &Config) -> Result<(), Failure> {
-    let listeners = [
-        ("node.listen", Some(config.node.listen)),
-        ("aws.listen", config.aws.listen),
-        ("observe.listen", config.observe.listen),
-    ];
-    for (setting, address) in listeners {
+    for (setting, address) in config.listeners() {
         if let Some(address) = address.filter(|it| !it.ip().to_canonical().is_loopback()) {
             return Err(Failure::new(format!(
                 "this node is a rehearsal, which serves only on loopback, but {setting} is {address}"

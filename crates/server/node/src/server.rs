@@ -15,6 +15,7 @@ use keyward_model::{NodeId, Timestamp};
 use keyward_raft::{Node, NodeConfig, RocksStore, Transport};
 use keyward_server_aws::{AwsServer, AwsServerConfig};
 use keyward_server_grpc::{GrpcRegionTransport, GrpcServer, GrpcTransport, ServerConfig};
+use keyward_server_kmip::KmipServer;
 use keyward_service::{Audit, Kms, RecordBudget, RegionDelays};
 use keyward_state::{State, Table};
 use keyward_terminal::output::{Format, print_line};
@@ -273,6 +274,14 @@ async fn run_node(
         }
         _ => None,
     };
+    let kmip_server = match config.kmip.listen {
+        Some(listen) if mode == RunMode::Serve => {
+            let bound =
+                KmipServer::bind(listen, grpc_server.terminator(), config.tls.names.clone()).await;
+            Some(bound.map_err(|error| Failure::from_error(error).next("check kmip.listen"))?)
+        }
+        _ => None,
+    };
     let observe_listener = match config.observe.listen {
         Some(address) => {
             let bound = keyward_listener::Listener::bind(address).await;
@@ -414,7 +423,8 @@ async fn run_node(
     if let Some(hangup) = hangup {
         RealEnv.spawn(reload_on_hangup(hangup, config, certificate_reloader, stores, latest));
     }
-    crate::stop::serve_until(stop, grpc_server, aws_server, kms, mode, drain_seconds).await
+    crate::stop::serve_until(stop, grpc_server, aws_server, kmip_server, kms, mode, drain_seconds)
+        .await
 }
 
 /// Binds the server for AWS's protocols. Without a certificate of its own, it uses the node's.

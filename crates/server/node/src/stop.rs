@@ -3,10 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures_util::future::{self, OptionFuture};
-use keyward_env::{Env, RealEnv};
+use futures_util::future;
+use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_server_aws::AwsServer;
 use keyward_server_grpc::GrpcServer;
+use keyward_server_kmip::KmipServer;
 use keyward_service::Kms;
 use keyward_terminal::{Failure, shutdown_signal};
 use tokio::sync::{oneshot, watch};
@@ -30,6 +31,7 @@ pub async fn serve_until(
     stop: impl Future<Output = ()> + Send,
     grpc_server: GrpcServer,
     aws_server: Option<AwsServer>,
+    kmip_server: Option<KmipServer>,
     kms: Arc<Kms<RealEnv>>,
     mode: RunMode,
     drain_seconds: Option<u32>,
@@ -46,15 +48,19 @@ pub async fn serve_until(
         let result = grpc_server.serve(service, Box::pin(stop_grpc)).await;
         drop(ended.send(result));
     });
-    let aws_end = aws_server.map(|aws_server| {
-        let (service, stop_aws) = (Arc::clone(&kms), stop_server());
+    let others = [
+        aws_server.map(|server| server.serve(Arc::clone(&kms), Box::pin(stop_server()))),
+        kmip_server.map(|server| server.serve(Arc::clone(&kms), Box::pin(stop_server()))),
+    ];
+    let start = |served: BoxFuture<'static, ()>| {
         let (ended, end) = oneshot::channel::<()>();
         RealEnv.spawn(async move {
-            aws_server.serve(service, Box::pin(stop_aws)).await;
+            served.await;
             drop(ended);
         });
         end
-    });
+    };
+    let other_ends = future::join_all(others.into_iter().flatten().map(start));
     if mode == RunMode::Serve {
         notify::send(notify::READY);
     }
@@ -78,7 +84,7 @@ pub async fn serve_until(
     }
     let closed = async {
         drop(closing);
-        RealEnv.timeout(CLOSE_TIMEOUT, future::join(end, OptionFuture::from(aws_end))).await;
+        RealEnv.timeout(CLOSE_TIMEOUT, future::join(end, other_ends)).await;
     };
     kms.stop(closed).await;
     tracing::info!("the node has stopped");

@@ -122,6 +122,7 @@ fn config_text(
         hsm: HsmSection::default(),
         audit: AuditSection { compress: true, ..AuditSection::default() },
         aws: AwsSection { listen: args.aws, ..AwsSection::default() },
+        kmip: Default::default(),
         proxy: Default::default(),
         web_identity: Default::default(),
         key_stores: Default::default(),

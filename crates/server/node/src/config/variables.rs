@@ -93,7 +93,9 @@ fn setting_of(name: &str, value: &str) -> Option<(Option<&'static str>, String)>
     if let Some((_, section, key)) = SHORT_NAMES.iter().find(|(short, ..)| *short == name) {
         return Some((Some(section), (*key).to_owned()));
     }
-    let rest = name.strip_prefix(PREFIX).filter(|_| !is_service_link(name, value))?.to_lowercase();
+    // `dev env` prints that variable for clients.
+    let is_foreign = name == "KEYWARD_KMIP_ENDPOINT" || is_service_link(name, value);
+    let rest = name.strip_prefix(PREFIX).filter(|_| !is_foreign)?.to_lowercase();
     if TOP_LEVEL.contains(&rest.as_str()) {
         return Some((None, rest));
     }

@@ -38,7 +38,7 @@ pub fn check_empty(config: &Config) -> Result<(), Failure> {
 
 /// Fails if another process has one of the node's addresses, or this machine does not have it.
 pub fn check_addresses(config: &Config) -> Result<(), Failure> {
-    let addresses = [Some(config.node.listen), config.observe.listen, config.aws.listen];
+    let addresses = config.listeners().map(|(_, address)| address);
     for address in addresses.into_iter().flatten() {
         std::net::TcpListener::bind(address).map_err(|e| {
             Failure::new(format!("cannot listen on {address}: {e}; is another process using it?"))

@@ -94,6 +94,7 @@ fn check_loopback(config: &Config) -> Result<(), Failure> {
         ("--listen", Some(config.node.listen)),
         ("--observe", config.observe.listen),
         ("--aws", config.aws.listen),
+        ("kmip.listen", config.kmip.listen),
     ];
     let open = listeners.into_iter().find_map(|(option, address)| {
         Some((option, address.filter(|address| !address.ip().is_loopback())?.to_string()))
