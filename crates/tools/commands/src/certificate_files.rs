@@ -48,6 +48,11 @@ impl CertificateFiles {
         Ok(Self { certificate, key: Some(NewKey { file, pending, der }), request })
     }
 
+    /// Returns the new private key (PKCS #8, DER), unless the holder has made one.
+    pub(crate) fn private_key(&self) -> Option<&[u8]> {
+        self.key.as_ref().map(|key| key.der.as_slice())
+    }
+
     /// Returns the failure for a rejected call. Keeps the key if the call waits for approval.
     pub fn rejected(&self, error: DetailedError) -> Failure {
         match &self.key {

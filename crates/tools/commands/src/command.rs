@@ -6,6 +6,7 @@ use keyward_terminal::{ConnectArgs, Failure};
 
 use crate::certificates::CertificateCommand;
 use crate::faults::FaultRuleCommand;
+use crate::kmip::KmipCommand;
 use crate::kubernetes_plugin::KubernetesPluginArgs;
 use crate::*;
 
@@ -27,6 +28,9 @@ pub enum Command {
     /// Let principals use a key, without a change of any policy
     #[command(subcommand)]
     Grant(GrantCommand),
+    /// Serve keys to storage systems and databases: their clients and their objects
+    #[command(subcommand)]
+    Kmip(KmipCommand),
     #[command(flatten)]
     Access(AccessCommand),
     /// Manage principals and their certificates (operators only, except for search)
@@ -83,6 +87,9 @@ impl Command {
             Self::Region(_) => "keyward region status, keyward region report",
             Self::Fault(_) => "keyward fault list, keyward key list",
             Self::Hsm(_) => "keyward hsm list",
+            Self::Kmip(_) => {
+                "keyward key list, keyward kmip list --key-id KEY, keyward kmip client list --key-id KEY"
+            }
             _ => LIST_KEYS,
         }
     }
@@ -120,6 +127,7 @@ impl Command {
             Self::KeyStore(command) => command.run(&connect.client()?, format).await,
             Self::File(command) => file::file(connect, format, command).await,
             Self::Grant(command) => command.run(&connect.client()?, format).await,
+            Self::Kmip(command) => Box::pin(command.run(connect)).await,
             Self::Access(command) => command.run(connect).await,
             Self::Principal(command) => principals::principal(connect, format, command).await,
             Self::AccessKey(command) => {

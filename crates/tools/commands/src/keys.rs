@@ -475,16 +475,21 @@ pub async fn key(
             let request =
                 v1::ScheduleKeyDeletionRequest { key_id, pending_window_in_days: Some(days) };
             let response = waiting(client.call(request)).await?;
-            print_fields(
-                format,
-                &fields![
-                    KeyId = response.key_id,
-                    KeyState = response.key_state,
-                    DeletionDate =
-                        response.deletion_date.map_or(Value::Null, |at| json!(date(Some(&at)))),
-                    PendingWindowInDays = response.pending_window_in_days
-                ],
-            );
+            let mut shown = fields![
+                KeyId = response.key_id,
+                KeyState = response.key_state,
+                DeletionDate =
+                    response.deletion_date.map_or(Value::Null, |at| json!(date(Some(&at)))),
+                PendingWindowInDays = response.pending_window_in_days
+            ];
+            if let Some(count) = response.object_count {
+                let last_use = response.last_used_date.map(|at| date(Some(&at)));
+                shown.add(fields![ObjectCount = count, LastUsedDate = last_use]);
+                keyward_terminal::errln!(
+                    "warning: the key's KMIP objects are deleted with it: see `keyward kmip list`"
+                );
+            }
+            print_fields(format, &shown);
         }
         KeyCommand::CancelDeletion { key_id } => {
             waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;

@@ -39,6 +39,7 @@ mod fuzz;
 mod gaps;
 mod hsms;
 pub mod keys;
+mod kmip;
 mod kubernetes_plugin;
 mod local_node;
 mod logs;

@@ -1,0 +1,231 @@
+//! `keyward kmip`. This file has the commands for objects, and `kmip/` those for clients, the port's
+//! certificate and imports.
+
+mod certificate;
+mod clients;
+mod import;
+
+use clap::{Args, Subcommand};
+use keyward_api::objects::{AES, RSA, TRIPLE_DES, USAGE_DECRYPT, USAGE_ENCRYPT};
+use keyward_client::Client;
+use keyward_env::{Env, RealEnv};
+use keyward_kmip::Attribute;
+use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
+use keyward_terminal::{ConnectArgs, Exit, Failure, fields, row};
+use prost_types::Timestamp;
+
+use crate::waiting;
+
+/// The KMS key whose objects or clients a command is about.
+#[derive(Args)]
+pub struct KeyArg {
+    /// Id, ARN or alias of the KMS key
+    #[arg(long, value_name = "KEY")]
+    key_id: String,
+}
+
+/// The commands of `keyward kmip`.
+#[derive(Subcommand)]
+pub enum KmipCommand {
+    /// Add, list and remove the programs that may use a key's objects
+    #[command(subcommand)]
+    Client(clients::ClientCommand),
+    /// Create an active AES key, for programs that create none themselves
+    #[command(after_help = "Example:\n  keyward kmip create --key-id alias/storage --name ceph")]
+    Create {
+        #[command(flatten)]
+        key: KeyArg,
+        /// Name by which clients find it
+        #[arg(long, value_parser = clap::builder::NonEmptyStringValueParser::new())]
+        name: Option<String>,
+        /// Length of the key
+        #[arg(long, default_value = "256", value_parser = ["128", "192", "256"])]
+        bits: String,
+        /// Never return the key: clients can only encrypt and decrypt with it
+        #[arg(long)]
+        not_extractable: bool,
+    },
+    /// List the objects of a key
+    #[command(after_help = "Example:\n  keyward kmip list --key-id alias/storage")]
+    List {
+        #[command(flatten)]
+        key: KeyArg,
+        /// Only list the objects with this name
+        #[arg(long)]
+        name: Option<String>,
+        /// List the destroyed objects that can still be brought back
+        #[arg(long)]
+        destroyed: bool,
+    },
+    /// Show all about an object, except its content
+    #[command(after_help = "Example:\n  keyward kmip show ID --key-id alias/storage")]
+    Show {
+        /// Id of the object
+        id: String,
+        #[command(flatten)]
+        key: KeyArg,
+    },
+    /// Bring back an object that a client has destroyed, within seven days
+    #[command(after_help = "Example:\n  keyward kmip restore ID --key-id alias/storage")]
+    Restore {
+        /// Id of the object
+        id: String,
+        #[command(flatten)]
+        key: KeyArg,
+    },
+    /// Copy the objects of another KMIP server, with their ids
+    #[command(
+        after_help = "Example:\n  keyward kmip import --key-id alias/storage --from old.example.com:5696 \\\n    --from-ca old/ca.pem --from-cert old/client.pem --from-key old/client.key"
+    )]
+    Import(Box<import::ImportArgs>),
+    /// Show, renew and replace the certificate of the KMIP port (operators only)
+    #[command(subcommand)]
+    Certificate(certificate::CertificateCommand),
+}
+
+fn optional_date(at: Option<Timestamp>) -> Option<String> {
+    at.map(|at| date(Some(&at)))
+}
+
+fn algorithm(object: &v1::ObjectMetadata) -> Option<String> {
+    object.algorithm.map(|number| match number {
+        AES => "AES".to_owned(),
+        RSA => "RSA".to_owned(),
+        TRIPLE_DES => "3DES".to_owned(),
+        other => other.to_string(),
+    })
+}
+
+fn search(key_id: String, name: Option<&str>) -> v1::ListObjectsRequest {
+    let attributes = name.map(|name| Attribute::plain_name(name).stored()).into_iter().collect();
+    v1::ListObjectsRequest { key_id, attributes, ..Default::default() }
+}
+
+impl KmipCommand {
+    pub(crate) async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
+        let format = connect.output;
+        match self {
+            Self::Client(command) => command.run(&connect.client()?, format).await,
+            Self::Certificate(command) => command.run(&connect.operator()?, format).await,
+            Self::Import(args) => args.run(&connect.client()?, format).await,
+            Self::Create { key, name, bits, not_extractable } => {
+                let request = v1::CreateObjectRequest {
+                    key_id: key.key_id,
+                    length: bits.parse().ok(),
+                    not_extractable,
+                    ..Default::default()
+                };
+                create(&connect.client()?, format, request, name.as_deref()).await
+            }
+            Self::List { key, name, destroyed } => {
+                let state = destroyed.then(|| "Destroyed".to_owned());
+                list(
+                    &connect.client()?,
+                    format,
+                    v1::ListObjectsRequest { state, ..search(key.key_id, name.as_deref()) },
+                )
+                .await
+            }
+            Self::Show { id, key } => {
+                let request = v1::DescribeObjectRequest { key_id: key.key_id, object_id: id };
+                show(
+                    format,
+                    &waiting(connect.client()?.call(request)).await?.object.unwrap_or_default(),
+                );
+                Ok(())
+            }
+            Self::Restore { id, key } => {
+                let request = v1::RestoreObjectRequest { key_id: key.key_id, object_id: id };
+                waiting(connect.client()?.call(request)).await?;
+                print_done(format, "brought back, in the state that it had");
+                Ok(())
+            }
+        }
+    }
+}
+
+async fn create(
+    client: &Client,
+    format: Format,
+    request: v1::CreateObjectRequest,
+    name: Option<&str>,
+) -> Result<(), Failure> {
+    let same_name = search(request.key_id.clone(), name);
+    // Ceph and others fail if they find two objects.
+    if name.is_some()
+        && let Some(id) = waiting(client.call(same_name.clone())).await?.object_ids.first()
+    {
+        return Err(Failure::new(format!("object {id} has this name already"))
+            .with_exit(Exit::Rejected)
+            .next("use that object, or choose another name"));
+    }
+    let mut random = [0; 16];
+    RealEnv.entropy().fill(&mut random);
+    let id = String::from_utf8_lossy(&keyward_model::uuid_digits(&random)).into_owned();
+    let request = v1::CreateObjectRequest {
+        object_id: id.clone(),
+        object_type: "SymmetricKey".to_owned(),
+        algorithm: Some(AES),
+        usage_mask: Some(USAGE_ENCRYPT | USAGE_DECRYPT),
+        state: Some("Active".to_owned()),
+        attributes: same_name.attributes,
+        ..request
+    };
+    waiting(client.call(request)).await?;
+    print_fields(format, &fields![ObjectId = id]);
+    Ok(())
+}
+
+async fn list(
+    client: &Client,
+    format: Format,
+    search: v1::ListObjectsRequest,
+) -> Result<(), Failure> {
+    let (mut rows, mut marker) = (Vec::new(), None);
+    loop {
+        let page =
+            waiting(client.call(v1::ListObjectsRequest { marker, ..search.clone() })).await?;
+        rows.extend(page.objects.iter().map(|it| {
+            row![
+                ObjectId = it.object_id,
+                Name = it.attributes.get("Name"),
+                ObjectType = it.object_type,
+                Algorithm = algorithm(it),
+                Length = it.length,
+                State = it.state,
+                CreationDate = optional_date(it.creation_date),
+                PurgeDate = optional_date(it.purge_date)
+            ]
+        }));
+        marker = page.next_marker;
+        if marker.is_none() {
+            print_list(format, "Objects", &rows);
+            return Ok(());
+        }
+    }
+}
+
+fn show(format: Format, it: &v1::ObjectMetadata) {
+    let shown = fields![
+        ObjectId = it.object_id,
+        ObjectType = it.object_type,
+        Algorithm = algorithm(it),
+        Length = it.length,
+        State = it.state,
+        UsageMask = it.usage_mask,
+        NotExtractable = it.not_extractable,
+        Sensitive = it.sensitive,
+        Generated = it.generated,
+        CreationDate = optional_date(it.creation_date),
+        LastChangeDate = optional_date(it.last_change_date),
+        ActivationDate = optional_date(it.activation_date),
+        ProcessStartDate = optional_date(it.process_start_date),
+        ProtectStopDate = optional_date(it.protect_stop_date),
+        DeactivationDate = optional_date(it.deactivation_date),
+        CompromiseDate = optional_date(it.compromise_date),
+        PurgeDate = optional_date(it.purge_date),
+        Attributes = it.attributes
+    ];
+    print_fields(format, &shown);
+}

@@ -1,0 +1,194 @@
+//! `keyward kmip client`.
+
+use std::fs::DirBuilder;
+use std::os::unix::fs::DirBuilderExt;
+use std::path::{Path, PathBuf};
+
+use clap::{Args, Subcommand};
+use keyward_authority::{fingerprint, requested_key};
+use keyward_client::Client;
+use keyward_env::{Env, RealEnv};
+use keyward_proto::v1;
+use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
+use keyward_terminal::{Failure, NewFile, fields, pem, row};
+use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
+use zeroize::Zeroizing;
+
+use super::KeyArg;
+use crate::certificate_files::CertificateFiles;
+use crate::waiting;
+
+/// The options of `keyward kmip client add`.
+#[derive(Args)]
+pub struct AddArgs {
+    /// Name of the client. It becomes the user kmip/NAME
+    name: String,
+    #[command(flatten)]
+    key: KeyArg,
+    /// Directory for ca.pem, client.pem, client.key, client.p12 and client.p12.password
+    #[arg(long, value_name = "DIR")]
+    out: PathBuf,
+    /// Sign this request of the client, instead of making a private key here
+    #[arg(long, value_name = "FILE")]
+    csr: Option<PathBuf>,
+    /// Accept this certificate, whoever has issued it, and write only ca.pem
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["csr", "days"])]
+    certificate: Option<PathBuf>,
+    /// How long the new certificate is valid [default: 3650]
+    #[arg(long, value_parser = clap::value_parser!(i32).range(1..=7300))]
+    days: Option<i32>,
+}
+
+/// The commands of `keyward kmip client`.
+#[derive(Subcommand)]
+pub enum ClientCommand {
+    /// Let a program get all objects of a key, or give it a further certificate
+    #[command(
+        after_help = "Example:\n  keyward kmip client add ceph --key-id alias/storage --out ceph"
+    )]
+    Add(AddArgs),
+    /// List the clients of a key, and their certificates
+    #[command(after_help = "Example:\n  keyward kmip client list --key-id alias/storage")]
+    List(KeyArg),
+    /// Remove a client, also from its open connections. Its objects stay
+    #[command(after_help = "Example:\n  keyward kmip client remove ceph --key-id alias/storage")]
+    Remove {
+        /// Name of the client
+        name: String,
+        #[command(flatten)]
+        key: KeyArg,
+        /// Only remove the certificate with this SHA-256 fingerprint
+        #[arg(long)]
+        fingerprint: Option<String>,
+    },
+}
+
+impl ClientCommand {
+    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+        match self {
+            Self::Add(args) => return args.run(client, format).await,
+            Self::List(KeyArg { key_id }) => {
+                let all =
+                    waiting(client.call(v1::ListKmipClientsRequest { key_id })).await?.clients;
+                let rows = all.iter().flat_map(|client| {
+                    client.certificates.iter().map(|it| {
+                        row![
+                            ClientName = client.client_name,
+                            Enabled = client.enabled,
+                            NotAfter = date(it.not_after.as_ref()),
+                            Fingerprint = it.fingerprint,
+                            Arn = client.arn
+                        ]
+                    })
+                });
+                print_list(format, "Clients", &Vec::from_iter(rows));
+            }
+            Self::Remove { name, key, fingerprint } => {
+                // OpenSSL prints colons between the bytes.
+                let fingerprint = fingerprint.map(|it| it.replace(':', ""));
+                waiting(client.call(v1::RemoveKmipClientRequest {
+                    key_id: key.key_id,
+                    client_name: name,
+                    fingerprint,
+                }))
+                .await?;
+                print_done(format, "removed, on every node. It keeps the keys that it has fetched");
+            }
+        }
+        Ok(())
+    }
+}
+
+/// The PKCS #12 file that appliances import, and the file with its password.
+struct Bundle([NewFile; 2]);
+
+impl Bundle {
+    fn open(directory: &Path) -> Result<Self, Failure> {
+        let open = |name| NewFile::open(&directory.join(name), 0o600);
+        Ok(Self([open("client.p12")?, open("client.p12.password")?]))
+    }
+
+    fn write(self, name: &str, key: &[u8], chain: [&[u8]; 2]) -> Result<(), Failure> {
+        let mut random = Zeroizing::new([0; 15]);
+        RealEnv.entropy().fill(&mut *random);
+        let password = Zeroizing::new(hex::encode(&random[..]));
+        let encode = || {
+            let certificates = [Certificate::from_der(chain[0])?, Certificate::from_der(chain[1])?];
+            let entry = PrivateKeyChain::new(
+                &fingerprint(chain[0])[..],
+                PrivateKey::from_der(key)?,
+                certificates,
+            );
+            let mut store = KeyStore::new();
+            store.add_entry(name, KeyStoreEntry::PrivateKeyChain(entry));
+            store.writer(&password).write()
+        };
+        let [bundle, password_file] = self.0;
+        bundle.write(
+            &encode().map_err(|error| Failure::new(format!("cannot make client.p12: {error}")))?,
+        )?;
+        password_file.write(password.as_bytes())
+    }
+}
+
+impl AddArgs {
+    async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+        let Self { name, key, out, csr, certificate, days } = self;
+        let given = certificate.as_deref().map(pem::certificate).transpose()?;
+        let made = DirBuilder::new().recursive(true).mode(0o700).create(&out);
+        made.map_err(|error| Failure::new(format!("cannot create {}: {error}", out.display())))?;
+        let authority_file = NewFile::open(&out.join("ca.pem"), 0o644)?;
+        let files = given
+            .is_none()
+            .then(|| CertificateFiles::open(&out.join("client"), csr.as_deref()))
+            .transpose()?;
+        let private_key = files
+            .as_ref()
+            .and_then(CertificateFiles::private_key)
+            .map(|it| Zeroizing::new(it.to_vec()));
+        let bundle = private_key.as_ref().map(|_| Bundle::open(&out)).transpose()?;
+        let public_key = files
+            .as_ref()
+            .map(|it| requested_key(&it.request))
+            .transpose()
+            .map_err(Failure::from_error)?;
+        let request = v1::AddKmipClientRequest {
+            key_id: key.key_id,
+            client_name: name.clone(),
+            public_key: public_key.unwrap_or_default(),
+            certificate: given.unwrap_or_default(),
+            validity_days: days,
+        };
+        let added = waiting(client.call(request)).await.map_err(|error| match &files {
+            Some(files) => files.rejected(error),
+            None => error.into(),
+        })?;
+        let digits = hex::encode(fingerprint(&added.certificate));
+        let write = || {
+            files.map_or(Ok(()), |files| files.write(&added.certificate).map(drop))?;
+            authority_file
+                .write(pem::encode("CERTIFICATE", &added.authority_certificate).as_bytes())?;
+            let chain = [&*added.certificate, &added.authority_certificate];
+            bundle.zip(private_key).map_or(Ok(()), |(bundle, key)| bundle.write(&name, &key, chain))
+        };
+        write().map_err(|failure| {
+            failure.next(format!("the client was added: add it again with another --out, and remove the certificate {digits}"))
+        })?;
+        let client = added.client.unwrap_or_default();
+        let not_after = client
+            .certificates
+            .iter()
+            .find(|it| it.fingerprint == digits)
+            .and_then(|it| it.not_after);
+        print_fields(
+            format,
+            &fields![
+                Arn = client.arn,
+                Fingerprint = digits,
+                NotAfter = date(not_after.as_ref()),
+                Directory = out
+            ],
+        );
+        Ok(())
+    }
+}
