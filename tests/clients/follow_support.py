@@ -53,13 +53,15 @@ class Protected(Site):
         return self(f"key encrypt {key}", stdin="secret")["CiphertextBlob"]
 
     @contextlib.contextmanager
-    def restored(self, options="", store=None, snapshot=None):
+    def restored(self, options="", store=None, snapshot=None, settings=""):
         """Yields the report of a restore, and the principal `app` of the restored Region."""
         with reserve_ports() as ports:
             machines, name = Machines(self.regions.binary, self.directory, ports.getsockname()[1] + 1), next(NUMBERS)
             command = f"snapshot restore {snapshot}" if snapshot else f"backup restore --from {store or self.job.store}"
             command += f" --recovery-key {self.recovery_key} {machines.machine(f'new-{name}')} {options}"
             report = machines.nobody(command)
+            with (self.directory / f"new-{name}/keyward.toml").open("a") as config:
+                config.write(settings)
             with machines.running(f"new-{name}") as operator:
                 yield report, operator.person("app")
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 import metrics
 from issuer import Issuer
+from kmip_support import Connection
 from shell import Shell
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, reserve_ports, run, wait_until
 from tokens import SoftHsm
@@ -75,7 +76,7 @@ def signed_by(name: str) -> dict[str, str]:
 
 def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
     """Returns the entries of the metrics."""
-    with Regions(k.binary, *dev_options()) as regions:
+    with Regions(k.binary, "--kmip", *dev_options()) as regions:
         k.env = regions.env[REGION]
         config = next(file for file in regions.data.glob(f"{REGION}/**/keyward.toml"))
         key = keys(k)
@@ -84,6 +85,7 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         oidc_providers(k)
         credentials(k)
         key_stores(k)
+        kmip(k)
         quotas(k, key)
         hsms(k)
         records(k, key, config)
@@ -300,6 +302,30 @@ def key_stores(k: Shell) -> None:
         k("key-store describe vault")
         k("key-store list")
         k("key-store disconnect vault")
+
+
+def kmip(k: Shell) -> None:
+    key, other = (k("key create")["KeyId"] for _ in range(2))
+    made = k(f"kmip create --key-id {key} --name disk")["ObjectId"]
+    k(f"kmip client add disk --key-id {key} --out kmip")
+    endpoint = k.env["KEYWARD_KMIP_ENDPOINT"]
+    source = f"--from {endpoint} --from-ca kmip/ca.pem --from-cert kmip/client.pem --from-key kmip/client.key"
+    k(f"kmip import --key-id {other} {source} --ids {made},absent", status=1)
+    client = Connection(endpoint, k.directory / "kmip")
+    client.revoke(made, "KEY_COMPROMISE")
+    client("destroy", made)
+    k.script(f"""
+        kmip list --key-id {key} --destroyed
+        kmip show {made} --key-id {key}
+        kmip restore {made} --key-id {key}
+        kmip client list --key-id {key}
+        kmip client remove disk --key-id {key}
+        kmip certificate show
+        kmip certificate renew
+        kmip certificate replace --ca-out kmip/new-ca.pem
+        key schedule-deletion {other}
+        key cancel-deletion {other}
+    """)
 
 
 def quotas(k: Shell, key: str) -> None:

@@ -3,6 +3,7 @@
 # The Python tests in `make test`: a directory or file in tests/, and a text that their ids must contain.
 QUICK_PYTHON = {
     "clients/parity/": "",
+    "clients/test_kmip.py": "",
     "manual/": "",
     "surface/": "",
     "tiers/": "",

@@ -1,0 +1,127 @@
+"""KMIP's clients never retry, and cannot replace a lost key (docs/develop/kmip.md)."""
+
+import concurrent.futures
+import os
+import threading
+
+import pytest
+from follow_support import protected
+from history_support import Site
+from kmip.core import enums
+from kmip_support import Client, RefusedError, kill_all, name
+from support import REGION, Regions, reserve_ports, wait_until
+
+
+def endpoint_of(client, node):
+    host, port = client.endpoint.split(":")
+    return f"{host}:{int(port) + node - 1}"
+
+
+def test_no_request_to_another_node_fails_while_the_leader_is_killed(binary):
+    with Regions(binary, "--kmip", "--nodes=3", names=[REGION]) as regions:
+        site, done = Site(regions, REGION), threading.Event()
+        client, made = Client(site), {}
+
+        def leader():
+            return next((it["Node"] for it in site("cluster status", status=None)["Nodes"] if it["Leader"]), None)
+
+        def work(node):
+            kmip = client.connect(endpoint_of(client, node))
+            while not done.is_set():
+                content = os.urandom(32)
+                object_id = kmip.register(content, name=name(content.hex()))
+                assert kmip.locate(name=name(content.hex())) == [object_id] and kmip.content(object_id) == content
+                made[object_id] = content
+
+        def wait_for_more():
+            before = len(made)
+            wait_until(lambda: len(made) > before + 20 or any(it.done() for it in workers))
+
+        first = wait_until(leader)
+        others = [node for node in [1, 2, 3] if node != first]
+        with concurrent.futures.ThreadPoolExecutor() as pool:
+            workers = [pool.submit(work, node) for node in others]
+            try:
+                wait_for_more()
+                regions.fault("kill", f"{REGION}/{first}")
+                wait_until(lambda: leader() in others)
+                wait_for_more()
+            finally:
+                done.set()
+        assert [it.result() for it in workers] == [None, None]
+        wait_until(lambda: regions.is_listening(REGION, first))
+        kill_all(site)
+        kmip = client.connect(endpoint_of(client, first))
+        assert {it: kmip.content(it) for it in kmip.locate()} == made
+
+
+def test_a_restore_to_an_earlier_time_keeps_later_objects_and_revocations(binary, tmp_path):
+    with protected(binary, tmp_path, "--kmip") as site:
+        client = Client(site, directory=tmp_path)
+        removed, kmip = Client(site, client.key, tmp_path), client.connect()
+        with site.job.following():
+            site.enable_rule()
+            early, back = kmip.register(b"early"), kmip.register(b"back")
+            kmip("destroy", back)
+            moment = site.until_stored()
+            kmip.revoke(early, "KEY_COMPROMISE")
+            client.keyward(f"restore {back}")
+            client.keyward(f"client remove {removed.name}")
+            late = kmip.register(b"late")
+        with pytest.raises(RefusedError, match="backup"):
+            kmip.register(b"in no backup")
+        assert sorted(kmip.locate()) == sorted([early, back, late])
+    for options in ["", f"--at {moment}"]:
+        with reserve_ports() as ports:
+            endpoint = f"127.0.0.1:{ports.getsockname()[1] + 1}"
+            with site.restored(options, settings=f'[kmip]\nlisten = "{endpoint}"\n'):
+                kmip = client.connect(endpoint)
+                assert [kmip.content(it) for it in [early, back, late]] == [b"early", b"back", b"late"]
+                assert kmip.attributes(early)["State"] == enums.State.COMPROMISED.value
+                with pytest.raises(OSError, match="(?i)alert|closed|reset|EOF"):
+                    removed.connect(endpoint).locate()
+
+
+def test_the_ports_certificate_outlasts_new_secrets_and_is_exposed_until_it_is_replaced(binary):
+    with Regions(binary, "--kmip", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        client = Client(site)
+        kmip = client.connect()
+        object_id = kmip.register(b"content")
+        site(f"key rotate {client.key}")
+        site("cluster rotate-domain-key")
+        renewed = site("kmip certificate renew --names kmip.example,127.0.0.1")
+        wait_until(lambda: ("DNS", "kmip.example") in client.connect().socket.getpeercert()["subjectAltName"])
+        assert not renewed["Exposed"]
+        site.run("secrets replace --yes", status=None)
+        wait_until(lambda: site.works("kmip certificate show") and site("kmip certificate show")["Exposed"])
+        wait_until(lambda: "KMIP port is exposed" in str(site.run("cluster status --check", status=None)))
+        regions.restart()
+        assert client.connect().content(object_id) == b"content"
+        authority = regions.data / "new-ca.pem"
+        assert not site(f"kmip certificate replace --ca-out {authority}")["Exposed"]
+
+        def with_new_authority():
+            try:
+                return client.connect(authority=authority)
+            except OSError:
+                return None
+
+        assert wait_until(with_new_authority).content(object_id) == b"content"
+
+
+def test_a_client_waits_for_its_quota_and_a_new_one_for_a_second_person(binary):
+    with Regions(binary, "--kmip", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        client = Client(site)
+        kmip = client.connect()
+        object_id = kmip.register(b"content")
+        site(f"quota set --principal {client.arn} --limit 2/s")
+        assert [kmip.content(object_id) for _ in range(8)] == [b"content"] * 8
+        assert site.records("OpenObject", "Throttling")
+        site(f"principal create {site.person('second').arn} --kind operator --out second")
+        site("approval require Access")
+        add = f"kmip client add new --key-id {client.key} --out new"
+        site.person("second")(f"approval approve {site.asks(add)}")
+        site(add)
+        assert len(client.keyward("client list")["Clients"]) == 2
