@@ -1,15 +1,20 @@
 """A KMIP client that can send anything. The numbers of tags and enumerations are PyKMIP's."""
 
+import contextlib
 import datetime
 import enum
 import itertools
 import os
+import pathlib
+import signal
 import socket
 import ssl
+import sys
 
 from kmip.core import enums
 from kmip.pie.client import ProxyKmipClient
-from support import TIMEOUT_SECONDS, run, wait_until
+from processes import Process
+from support import TIMEOUT_SECONDS, accepts_connections, run, wait_until
 
 STRUCTURE, INTEGER, LONG, BIG, ENUMERATION, BOOLEAN, TEXT, BYTES, DATE, INTERVAL = range(1, 11)
 AES, NUMBERS = enums.CryptographicAlgorithm.AES, itertools.count()
@@ -184,3 +189,26 @@ def kill_all(site):
     wait_until(lambda: not any(os.path.exists(f"/proc/{it}") for it in before))
     wait_until(lambda: all(site.regions.is_listening(site.region, at + 1) for at in range(len(before))))
     wait_until(lambda: site.works("key list"))
+
+
+@contextlib.contextmanager
+def pykmip_server(directory, port, clients_authority):
+    """Runs PyKMIP's server, whose certificate is `server.pem` in the directory."""
+    key, certificate = directory / "server.key", directory / "server.pem"
+    extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
+    curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
+    run("openssl", "req", "-x509", *curve, "-subj", "/CN=old", *extensions, "-keyout", key, "-out", certificate)
+    (directory / "policies").mkdir()
+    (directory / "server.conf").write_text(
+        f"[server]\nhostname=127.0.0.1\nport={port}\ncertificate_path={certificate}\nkey_path={key}\n"
+        f"ca_path={clients_authority}\nauth_suite=TLS1.2\ntls_cipher_suites=ECDHE-ECDSA-AES256-GCM-SHA384\n"
+        f"policy_path={directory}/policies\ndatabase_path={directory}/kmip.db\n"
+    )
+    command = [pathlib.Path(sys.executable).with_name("pykmip-server"), "-f", "server.conf", "-l", directory / "log"]
+    with Process(command, directory / "output", cwd=directory, start_new_session=True) as process:
+        try:
+            process.wait_until(lambda: accepts_connections(port))
+            yield process
+        finally:
+            # It has child processes.
+            os.killpg(process.pid, signal.SIGKILL)

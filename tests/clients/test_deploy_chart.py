@@ -193,6 +193,17 @@ def test_bad_values_get_advice(tmp_path, values, advice):
 
 
 @pytest.mark.integration
+def test_kmip_is_served_only_with_its_port(tmp_path):
+    command = [program("helm"), "template", "keyward", CHART, "--set", WITHOUT_KEY]
+    variables = {"KUBECONFIG": os.devnull, "HOME": str(tmp_path)}
+    assert "kmip" not in run(*command, env=variables).lower()
+    found = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all(run(*command, "--set=service.kmipPort=1", env=variables)) if it}
+    [node] = found["StatefulSet", "keyward"]["spec"]["template"]["spec"]["containers"]
+    assert {"name": "kmip", "port": 1, "targetPort": "kmip"} in found["Service", "keyward"]["spec"]["ports"]
+    assert {"name": "kmip", "containerPort": 5696} in node["ports"]
+    assert {"name": "KEYWARD_KMIP_LISTEN", "value": "0.0.0.0:5696"} in node["env"]
+
+
 def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace, tmp_path):
     def secrets():
         return {name: namespace.secret(f"keyward-{name}") for name in ["bootstrap", "operator", "backup"]}

@@ -3,18 +3,15 @@
 import json
 import os
 import pathlib
-import signal
-import sys
-from contextlib import ExitStack
+import tomllib
 
 import pytest
 from history_support import Site
 from kmip.core import enums
 from kmip.pie import objects
-from kmip_support import AES, Client, kill_all, name
-from processes import Process
+from kmip_support import AES, Client, kill_all, name, pykmip_server
 from programs import program
-from support import REGION, Regions, accepts_connections, run, wait_until
+from support import REGION, ROOT, Regions, run, wait_until
 from test_integrations import SECRET, offline, port, server  # noqa: F401
 
 pytestmark = pytest.mark.integration
@@ -91,22 +88,9 @@ def test_openbaos_seal(client, offline, port, tmp_path):  # noqa: F811
 
 
 def test_objects_leave_pykmips_server_with_their_ids(client, port, tmp_path):  # noqa: F811
-    key, certificate, address = tmp_path / "server.key", tmp_path / "server.pem", f"127.0.0.1:{port}"
-    extensions = ["-addext", "subjectAltName=IP:127.0.0.1", "-addext", "basicConstraints=CA:FALSE"]
-    curve = ["-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
-    run("openssl", "req", "-x509", *curve, "-subj", "/CN=old", *extensions, "-keyout", key, "-out", certificate)
-    (tmp_path / "policies").mkdir()
-    (tmp_path / "server.conf").write_text(
-        f"[server]\nhostname=127.0.0.1\nport={port}\ncertificate_path={certificate}\nkey_path={key}\n"
-        f"ca_path={client.authority}\nauth_suite=TLS1.2\ntls_cipher_suites=ECDHE-ECDSA-AES256-GCM-SHA384\n"
-        f"policy_path={tmp_path}/policies\ndatabase_path={tmp_path}/kmip.db\n"
-    )
-    command = [pathlib.Path(sys.executable).with_name("pykmip-server"), "-f", "server.conf", "-l", tmp_path / "log"]
+    address, certificate = f"127.0.0.1:{port}", tmp_path / "server.pem"
     old, client.authority = client.authority, str(certificate)
-    with Process(command, tmp_path / "output", cwd=tmp_path, start_new_session=True) as process, ExitStack() as stack:
-        # It has child processes.
-        stack.callback(os.killpg, process.pid, signal.SIGKILL)
-        process.wait_until(lambda: accepts_connections(port))
+    with pykmip_server(tmp_path, port, old):
         with client.pykmip(address) as kmip:
             active, revoked = kmip.create(AES, 256, name="disk"), kmip.create(AES, 128)
             kmip.register(objects.SecretData(os.urandom(96), enums.SecretDataType.SEED))
@@ -124,3 +108,23 @@ def test_objects_leave_pykmips_server_with_their_ids(client, port, tmp_path):  #
     kmip = client.connect()
     assert kmip.locate(name=name("disk"), state=enums.State.ACTIVE) == [active]
     assert kmip.locate(state=enums.State.COMPROMISED) == [revoked]
+
+
+def test_haproxy_passes_clients_to_a_node_that_is_ready(binary, port, tmp_path):  # noqa: F811
+    with Regions(binary, "--kmip", "--nodes=3", names=[REGION]) as regions:
+        site, text = Site(regions, REGION), (ROOT / "deploy/haproxy/kmip.cfg").read_text()
+        client = Client(site)
+        for number, file in enumerate(sorted(regions.data.glob("*/node-*/keyward.toml")), 1):
+            config = tomllib.loads(file.read_text())
+            own = f"{config['kmip']['listen']} port {config['observe']['listen'].split(':')[1]}"
+            text = text.replace(f"10.0.0.1{number}:5696 port 7200", own)
+            file.write_text(f'{file.read_text()}\n[proxy]\ngrpc_protocol_from = ["127.0.0.10"]\n')
+        regions.restart()
+        text = text.replace("10.0.0.10:5696", f"127.0.0.1:{port}\n    source 127.0.0.10")
+        (tmp_path / "haproxy.cfg").write_text(f"global\n    maxconn 100\n{text}")
+        with server([program("haproxy"), "-db", "-f", "haproxy.cfg"], port, tmp_path, os.environ):
+            object_id = client.connect(f"127.0.0.1:{port}").register(b"content")
+            assert site.records("CreateObject", object_id)[0]["sourceIPAddress"] == "127.0.0.1"
+            regions.fault("down", f"{REGION}/1")
+            wait_until(lambda: not regions.is_listening(REGION, 1))
+            assert [client.connect(f"127.0.0.1:{port}").content(object_id) for _ in range(6)] == [b"content"] * 6

@@ -43,6 +43,7 @@ service:
   type: ClusterIP
   awsPort: 443
   grpcPort: 7100
+  kmipPort: null        # such as 5696; default: KMIP is not served
   annotations: {}
 clusterDomain: cluster.local
 # Further host names and addresses for the nodes' certificates, such as that of a load balancer.

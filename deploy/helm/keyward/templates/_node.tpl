@@ -43,6 +43,9 @@
 {{- if (.Values.auditStorage).size }}
 {{- $_ := set $settings.audit "directory" "/var/log/keyward/audit" }}
 {{- end }}
+{{- if .Values.service.kmipPort }}
+{{- $_ := set $settings "kmip" (dict "listen" "0.0.0.0:5696") }}
+{{- end }}
 {{- if .Values.certificateSecret }}
 {{- $_ := set $settings.aws "certificate" "/etc/keyward/certificate/tls.crt" }}
 {{- $_ := set $settings.aws "private_key" "/etc/keyward/certificate/tls.key" }}

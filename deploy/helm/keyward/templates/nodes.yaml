@@ -61,6 +61,9 @@ spec:
             - {name: grpc, containerPort: 7100}
             - {name: observe, containerPort: 7200}
             - {name: aws, containerPort: 7443}
+            {{- if .Values.service.kmipPort }}
+            - {name: kmip, containerPort: 5696}
+            {{- end }}
           # A large state takes a while to load.
           startupProbe:
             httpGet: {path: /livez, port: observe}

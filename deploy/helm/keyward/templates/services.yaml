@@ -11,6 +11,9 @@ spec:
   ports:
     - {name: aws, port: {{ .Values.service.awsPort }}, targetPort: aws}
     - {name: grpc, port: {{ .Values.service.grpcPort }}, targetPort: grpc}
+    {{- with .Values.service.kmipPort }}
+    - {name: kmip, port: {{ . }}, targetPort: kmip}
+    {{- end }}
 ---
 # The names of the pods. No node is ready before the nodes have found each other.
 apiVersion: v1
