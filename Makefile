@@ -181,6 +181,7 @@ target/programs/ready: tests/clients/programs.txt
 test-integrations: long-binaries $(VENV)/integrations-ready target/programs/ready ## Test: Test with third parties' programs, AWS's SDK for Rust, and earlier releases
 	cargo build --locked --manifest-path tests/clients/rust/Cargo.toml --target-dir target/clients/rust
 	@deploy/setup.sh containers
+	@deploy/setup.sh storage target/storage
 	$(PYTHON) -m pytest tests -m integration --keyward=target/long/keyward
 
 parity: test-binaries $(VENV)/ready ## Generate: Run the conformance suite, and rewrite docs/reference/parity.md

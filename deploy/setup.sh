@@ -3,7 +3,25 @@
 # `make test` needs, and `setup.sh long` adds those of the other tests.
 # `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
 # `setup.sh package` adds the tools that build the package and the image, `setup.sh containers` also those that run them.
+# `setup.sh storage DIRECTORY` installs nothing: it unpacks Swift, Barbican and Ceph there, so none of their services starts.
 set -eu
+
+if [ "${1:-build}" = storage ]; then
+    [ ! -e "$2/ready" ] || exit 0
+    packages="python3-swift python3-barbican python3-pykmip radosgw ceph-base ceph-common ceph-mon ceph-osd"
+    mkdir -p "$2/archives"
+    cd "$2/archives"
+    if [ "$(id -u)" = 0 ]; then apt-get update -qq; else sudo apt-get update -qq; fi
+    # shellcheck disable=SC2086
+    plan=$(apt-get install --simulate --no-install-recommends $packages)
+    # shellcheck disable=SC2046,SC2086
+    apt-get download -qq $packages $(echo "$plan" | awk '$1 == "Inst" { print $2 }')
+    for archive in *.deb; do dpkg -x "$archive" ..; done
+    cd ..
+    rm -r archives
+    touch ready
+    exit 0
+fi
 
 missing=""
 need() { # need PACKAGE COMMAND...: PACKAGE is missing if COMMAND fails
