@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use keyward_hsm::{
     BatchEntry, BatchImport, CallerSecret, Export, HsmError, Import, Purpose, RegionKey, Sealed,
-    SealedToken, Transferred,
+    SealedToken, StoredObject, Transferred,
 };
 use keyward_model::{KeyId, Region};
-use keyward_sealed::{Admissions, AdmittedLink};
+use keyward_sealed::{Admissions, AdmittedLink, SealedObject};
 
 use crate::common::{hsm_with_domain, key_id};
 
@@ -127,4 +127,24 @@ fn the_manual_lists_exactly_the_commands() {
     let listed = rows.flat_map(|row| row.split('|').nth(1).unwrap().split('`').skip(1).step_by(2));
     assert!(commands.contains("encrypt"));
     assert_eq!(commands, listed.collect());
+}
+
+#[test]
+fn an_object_opens_only_under_its_own_key_and_id_and_unchanged() {
+    let (hsm, domain) = hsm_with_domain(1);
+    let [own, other] = [1, 2].map(key_id).map(|key| {
+        let (material, token) = hsm.generate_backing_key(domain, key).unwrap();
+        hsm.unseal(key, material, &token).unwrap()
+    });
+    let sealed = hsm.seal_object(&own, "1", b"a data key").unwrap();
+    let open = |key, id, content: &SealedObject| {
+        hsm.open_object(StoredObject { key, id, content }).map(|it| it.expose().to_vec()).ok()
+    };
+    assert_eq!(open(&own, "1", &sealed).as_deref(), Some(&b"a data key"[..]));
+    assert_eq!([open(&own, "2", &sealed), open(&other, "1", &sealed)], [None, None]);
+    for at in 0..sealed.as_bytes().len() {
+        let mut bytes = sealed.as_bytes().to_vec();
+        bytes[at] ^= 1;
+        assert_eq!(open(&own, "1", &SealedObject::from_bytes(bytes)), None, "byte {at}");
+    }
 }

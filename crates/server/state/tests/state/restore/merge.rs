@@ -1,5 +1,7 @@
 //! Merging other states into a backup: what is kept, and what stays closed.
 
+mod objects;
+
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
