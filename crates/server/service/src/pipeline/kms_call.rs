@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
 use keyward_audit::{Audience, Record, UserIdentity, Value};
+use keyward_authority::Issuer;
 use keyward_env::RealEnv;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{AccountId, KeyArn, KmsError, key_arn};
@@ -208,6 +209,12 @@ impl<E: NodeEnv> Kind<E> for Call {
         match ctx.decisions.are_too_costly() {
             true => Box::pin(keys.authorize_again(&mut ctx)).await?,
             false => inline?,
+        }
+        // Otherwise whoever may give the client's user an access key would get the objects.
+        let operation = self.request.operation();
+        if operation.is_only_for_clients() && self.caller.issuer != Issuer::Registered {
+            let why = "because a KMIP client must call on the KMIP port, with its own certificate";
+            return Err(ctx.requester.denied(operation.action(), ctx.key()?.arn.as_str(), why));
         }
         if ctx.key.as_ref().is_some_and(|key| key.tests_last_use) {
             Box::pin(keys.confirm_last_use(&ctx)).await?;

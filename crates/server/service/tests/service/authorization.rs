@@ -15,6 +15,16 @@ use crate::common::{OPERATOR, TIMEOUT, USER, caller, region_of_one};
 pub type Service = Arc<Kms<RealEnv>>;
 
 pub fn principal(kms: &Service, arn: &str) -> Arc<Caller> {
+    if let Some(client) = kms.node().state().kmip_clients().find(|it| it.arn.as_str() == arn) {
+        let own = &client.certificates[0];
+        let serial = own.fingerprint.to_vec();
+        return Arc::new(Caller::new(
+            client.arn.clone(),
+            serial,
+            own.not_after,
+            Issuer::Registered,
+        ));
+    }
     let facts = kms.node().state().region.clone().unwrap();
     caller(arn, Issuer::Outside(fingerprint(&facts.ca_certificate)))
 }
