@@ -153,6 +153,8 @@ pub struct DeletionReview {
     pub grants: usize,
     /// The first of their grantees.
     pub grantees: Vec<String>,
+    /// The number of its KMIP objects.
+    pub objects: usize,
     /// The other Regions that have the key.
     pub other_regions: Vec<String>,
     /// Whether it is the primary of a multi-Region key.

@@ -29,6 +29,7 @@ pub(crate) async fn respond(visit: &Visit) -> Outcome {
         (GET, ["keys", id, "usage"]) => Box::pin(key::usage::show(visit, id)),
         (GET, ["keys", id, "policy"]) => Box::pin(key::policy::show(visit, id)),
         (POST, ["keys", id, "policy"]) => Box::pin(key::policy::submit(visit, id)),
+        (GET, ["keys", id, "objects"]) => Box::pin(key::objects::show(visit, id)),
         (GET, ["keys", id, "grants"]) => Box::pin(key::grants::show(visit, id)),
         (GET, ["keys", id, "details"]) => Box::pin(key::details::show(visit, id)),
         (GET, ["keys", id, "delete"]) => Box::pin(key::deletion::show(visit, id)),

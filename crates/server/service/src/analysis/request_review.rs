@@ -120,6 +120,7 @@ impl Analysis {
             aliases: state.alias_names(key.id).map(|alias| alias.as_str().to_owned()).collect(),
             grants: state.grants_of(key.id, None).count(),
             grantees: grantees.into_iter().take(NAMES_MAX).cloned().collect(),
+            objects: state.object_count(key.id),
             other_regions: regions
                 .filter(|it| **it != self.region)
                 .map(ToString::to_string)

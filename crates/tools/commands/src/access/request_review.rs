@@ -83,6 +83,7 @@ fn print_deletion(review: &DeletionReview) {
             Aliases = review.aliases,
             Grants = review.grants,
             Grantees = review.grantees,
+            KmipObjects = review.objects,
             StaysInRegions = review.other_regions
         ],
     );

@@ -6,6 +6,7 @@ pub(crate) mod deletion;
 pub(crate) mod details;
 pub(crate) mod grants;
 pub(crate) mod listing;
+pub(crate) mod objects;
 pub(crate) mod policy;
 pub(crate) mod usage;
 

@@ -66,8 +66,12 @@ async fn schedule(visit: &Visit, key: &Key) -> Result<String, Problem> {
 
 async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
     let since = recent(visit);
-    let (callers, grantees, regions) =
-        tokio::join!(callers(visit, key, &since), grantees(visit, key), regions(visit, key));
+    let (callers, grantees, regions, objects) = tokio::join!(
+        callers(visit, key, &since),
+        grantees(visit, key),
+        regions(visit, key),
+        super::objects::summary(visit, key)
+    );
     let asked = match key.may(ACTION) {
         May::WithApproval => asked_deletion(visit, &key.arn).await,
         May::Yes | May::No(_) => None,
@@ -81,7 +85,7 @@ async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
         div.deletion {
             div.stack {
                 (card("Who used it lately", access, recent_use(visit, key, &callers)))
-                (card("What goes with it", "", consequences(key, grantees, regions)))
+                (card("What goes with it", "", consequences(key, grantees, regions, objects)))
             }
             div.stack {
                 @if key.state() == Some(KeyState::Enabled) { (disable_first(visit, key)) }
@@ -123,9 +127,11 @@ pub(crate) async fn reviewed(
         .id
         .starts_with("mrk-")
         .then(|| Ok(other_regions(&review.other_regions, review.is_primary)));
+    let objects =
+        (review.objects > 0).then(|| Ok(html! { (plural(review.objects as u64, "object")) }));
     Ok(html! {
         (card("Who used the key lately", "", recent_use(visit, &key, &Ok(review.users))))
-        (card("What goes with it", "", consequences(&key, Ok(grantees), regions)))
+        (card("What goes with it", "", consequences(&key, Ok(grantees), regions, objects)))
     })
 }
 
@@ -262,6 +268,7 @@ fn consequences(
     key: &Key,
     grantees: Result<Markup, Problem>,
     regions: Option<Result<Markup, Problem>>,
+    objects: Option<Result<Markup, Problem>>,
 ) -> Markup {
     let unknown = |why: &str| html! { strong { "Unknown. " } span.muted { (why) } };
     let known = |part: Result<Markup, Problem>| part.unwrap_or_else(|it| unknown(it.message()));
@@ -288,7 +295,11 @@ fn consequences(
         }
     };
     let rows = [("Data", data), ("Aliases", aliases), ("Grants", known(grantees))];
-    facts(rows.into_iter().chain(regions.map(|regions| ("Other Regions", known(regions)))))
+    let further = [("KMIP", objects), ("Other Regions", regions)];
+    facts(
+        rows.into_iter()
+            .chain(further.into_iter().filter_map(|(name, part)| Some((name, known(part?))))),
+    )
 }
 
 fn disable_first(visit: &Visit, key: &Key) -> Markup {

@@ -18,7 +18,8 @@ const MATERIALS_PER_PAGE: i32 = 50;
 pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     let key = &Key::load(visit, name).await?;
     let is_multi_region = key.id.starts_with("mrk-");
-    let (rotation, replicas) = tokio::join!(
+    let (objects, rotation, replicas) = tokio::join!(
+        super::objects::summary(visit, key),
         async {
             let described = describe(visit, key).await;
             let rotation = rotation(visit, key, described.as_ref().ok()).await;
@@ -37,6 +38,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
             div.stack {
                 (card("Aliases", "", aliases(visit, key)))
                 (card("Tags", "", tags(visit, key)))
+                @if let Some(Ok(objects)) = objects { (card("KMIP", "", objects)) }
             }
         }
         (card("Rotation", "", rotation.unwrap_or_else(|| html! {
