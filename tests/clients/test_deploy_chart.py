@@ -197,7 +197,11 @@ def test_kmip_is_served_only_with_its_port(tmp_path):
     command = [program("helm"), "template", "keyward", CHART, "--set", WITHOUT_KEY]
     variables = {"KUBECONFIG": os.devnull, "HOME": str(tmp_path)}
     assert "kmip" not in run(*command, env=variables).lower()
-    found = {(it["kind"], it["metadata"]["name"]): it for it in yaml.safe_load_all(run(*command, "--set=service.kmipPort=1", env=variables)) if it}
+    found = {
+        (it["kind"], it["metadata"]["name"]): it
+        for it in yaml.safe_load_all(run(*command, "--set=service.kmipPort=1", env=variables))
+        if it
+    }
     [node] = found["StatefulSet", "keyward"]["spec"]["template"]["spec"]["containers"]
     assert {"name": "kmip", "port": 1, "targetPort": "kmip"} in found["Service", "keyward"]["spec"]["ports"]
     assert {"name": "kmip", "containerPort": 5696} in node["ports"]

@@ -5,7 +5,9 @@ import hashlib
 import os
 import ssl
 
+import grpc
 import pytest
+import stubs
 from cryptography.hazmat.primitives import padding, serialization
 from cryptography.hazmat.primitives.ciphers import Cipher, algorithms, modes
 from cryptography.hazmat.primitives.ciphers.aead import AESGCM
@@ -95,7 +97,10 @@ def test_attributes_keep_their_types_and_instances(client):
     for value in ["a", b"\0"]:
         kmip("add_attribute", object_id, attribute=attributes(x_count=value))
     kmip("modify_attribute", object_id, attribute={"attribute_name": "x-count", "attribute_value": 8})
-    assert kmip("delete_attribute", object_id, attribute_name="x-count", attribute_index=1).attribute.attribute_value == "a"
+    assert (
+        kmip("delete_attribute", object_id, attribute_name="x-count", attribute_index=1).attribute.attribute_value
+        == "a"
+    )
     left = kmip("get_attributes", object_id, attribute_name="x-count")["attribute"]
     assert [(it.get("attribute_index"), it.attribute_value) for it in left] == [(None, 8), ([2], b"\0")]
     for operation, values, reason in [
@@ -139,7 +144,9 @@ def test_what_restricts_is_enforced(client):
 
     def use(operation, object_id):
         parameters = {"block_cipher_mode": enums.BlockCipherMode.CBC}
-        return kmip(operation, object_id, cryptographic_parameters=parameters, data=bytes(16), iv_counter_nonce=bytes(16))
+        return kmip(
+            operation, object_id, cryptographic_parameters=parameters, data=bytes(16), iv_counter_nonce=bytes(16)
+        )
 
     for values, reason in [({"sensitive": True}, "SENSITIVE"), ({"extractable": False}, "NOT_EXTRACTABLE")]:
         object_id = kmip.create(activation_date=PAST, **values)
@@ -246,6 +253,16 @@ def test_an_administrator_sees_objects_but_not_their_content(site, client):
     assert site(f"key schedule-deletion {client.key}")["ObjectCount"] == 2
 
 
+def test_another_credential_of_a_clients_user_gets_no_content(site, client):
+    object_id = client.connect().register(b"content")
+    site(f"principal renew {client.arn} --out borrowed")
+    files = {"KEYWARD_CERT": site.regions.data / "borrowed.pem", "KEYWARD_KEY": site.regions.data / "borrowed.key"}
+    [channel] = stubs.channels(site.env | files)
+    kms = stubs.services.KeyServiceStub(channel)
+    with pytest.raises(grpc.RpcError, match="must call on the KMIP port"):
+        kms.OpenObject(stubs.messages.OpenObjectRequest(KeyId=client.key, ObjectId=object_id))
+
+
 def test_a_certificate_of_any_issuer_works_once_it_is_registered(site, client, tmp_path):
     files = ["-keyout", tmp_path / "client.key", "-out", tmp_path / "client.pem"]
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=array", "-days", "4000", *files)
@@ -261,9 +278,23 @@ def test_a_certificate_of_any_issuer_works_once_it_is_registered(site, client, t
     (tmp_path / "signed/client.key").write_bytes((tmp_path / "client.key").read_bytes())
     client.keyward(f"client remove array --fingerprint {fingerprint}")
     assert Connection(client.endpoint, tmp_path / "signed").locate() == []
+    run("openssl", "req", "-x509", "-newkey", "rsa:1024", "-nodes", "-subj", "/CN=weak", *files)
+    for file, why in [(tmp_path / "client.pem", "2048 to 8192 bits"), (client.authority, "belongs to the KMIP port")]:
+        assert why in site.fails(f"kmip client add x --key-id {client.key} --certificate {file} --out {tmp_path}/x")
+    assert not (tmp_path / "x").exists()
     password = (client.directory / "client.p12.password").read_bytes()
     key, certificate, _ = pkcs12.load_key_and_certificates((client.directory / "client.p12").read_bytes(), password)
     assert key.public_key() == certificate.public_key()
+
+
+def test_a_fault_rule_can_close_the_connection_and_its_errors_are_retried(site, client):
+    kmip = client.connect()
+    object_id = kmip.register(b"content")
+    site(f"fault add --error KMSInternalException --operation OpenObject --key-id {client.key} --count 2")
+    assert kmip.content(object_id) == b"content" and site.records("OpenObject", object_id, "KMSInternal")
+    site(f"fault add --reset --operation OpenObject --key-id {client.key} --count 1")
+    with pytest.raises(OSError, match="closed|reset|EOF"):
+        kmip.content(object_id)
 
 
 def test_a_person_brings_a_destroyed_object_back_for_seven_days(site, client):

@@ -90,9 +90,9 @@ def test_the_ports_certificate_outlasts_new_secrets_and_is_exposed_until_it_is_r
         object_id = kmip.register(b"content")
         site(f"key rotate {client.key}")
         site("cluster rotate-domain-key")
-        renewed = site("kmip certificate renew --names kmip.example,127.0.0.1")
+        renewed = site("kmip certificate renew --names kmip.example --remove-names localhost")
         wait_until(lambda: ("DNS", "kmip.example") in client.connect().socket.getpeercert()["subjectAltName"])
-        assert not renewed["Exposed"]
+        assert not renewed["Exposed"] and renewed["Names"] == ["kmip.example", "127.0.0.1"]
         site.run("secrets replace --yes", status=None)
         wait_until(lambda: site.works("kmip certificate show") and site("kmip certificate show")["Exposed"])
         wait_until(lambda: "KMIP port is exposed" in str(site.run("cluster status --check", status=None)))

@@ -128,7 +128,9 @@ def found_name(found):
 def test_all_cases_that_need_no_ecb(binary):
     if "OASIS_KMIP_CASES" not in os.environ:
         pytest.skip("set OASIS_KMIP_CASES to a directory with the mandatory cases of KMIP 1.4")
-    files = sorted(it for it in pathlib.Path(os.environ["OASIS_KMIP_CASES"]).glob("*.xml") if "ECB" not in it.read_text())
+    files = sorted(
+        it for it in pathlib.Path(os.environ["OASIS_KMIP_CASES"]).glob("*.xml") if "ECB" not in it.read_text()
+    )
     assert len(files) == 32
     with Regions(binary, "--kmip", names=[REGION]) as regions:
         kmip, failures = Client(Site(regions, REGION)).connect(), []

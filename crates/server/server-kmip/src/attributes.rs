@@ -111,7 +111,12 @@ impl Session {
         );
         let mut all = self.visible_attributes(&id).await?;
         if names.is_empty() || names.contains(&DIGEST) {
-            all.push(self.digest(&id).await?);
+            match self.digest(&id).await {
+                Err(error)
+                    if names.is_empty() && error.code == Some(ErrorCode::AccessDeniedException) => {
+                }
+                digest => all.push(digest?),
+            }
         }
         all.retain(|it| names.is_empty() || names.contains(&&*it.name));
         all.sort_by_cached_key(|it| (names.iter().position(|name| *name == it.name), it.index));

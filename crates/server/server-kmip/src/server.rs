@@ -143,6 +143,9 @@ async fn serve_connection(
         match in_time(read_message(&mut connection, first)).await? {
             Ok((message, _memory)) => {
                 let response = session.respond(&message).await;
+                if *session.is_cut_off.get_mut() {
+                    return Ok(());
+                }
                 write(&mut connection, response).await?;
             }
             Err(error) => {

@@ -1,6 +1,7 @@
 //! One client's batches, and their calls.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keyward_api::{Request, Response};
@@ -46,6 +47,8 @@ pub(crate) struct Session {
     /// The object that an operation of its batch means if it names none.
     pub(crate) placeholder: Option<String>,
     pub(crate) stream: Option<Stream>,
+    /// Whether a fault rule has decided that the client gets no response.
+    pub(crate) is_cut_off: AtomicBool,
 }
 
 /// Returns the field that names an object.
@@ -83,6 +86,7 @@ impl Session {
             deadline: Duration::ZERO,
             placeholder: None,
             stream: None,
+            is_cut_off: AtomicBool::new(false),
         })
     }
 
@@ -122,7 +126,7 @@ impl Session {
             if has_failed {
                 // Otherwise the next operation would act on an object that the client did not mean.
                 self.placeholder = None;
-                if !request.continues {
+                if !request.continues || *self.is_cut_off.get_mut() {
                     break;
                 }
             }
@@ -236,6 +240,10 @@ impl Session {
                 .handle(Call { trace: self.trace(), invocation_id, ..call })
                 .await
             {
+                Err(error) if error.is_withheld() => {
+                    self.is_cut_off.store(true, Ordering::Relaxed);
+                    return Err(KmsError::unknown_outcome("a fault rule closes the connection"));
+                }
                 Err(error) if error.code.is_retryable() => error,
                 result => return result,
             };

@@ -5,11 +5,13 @@ mod certificate;
 mod clients;
 mod import;
 
+use std::collections::BTreeMap;
+
 use clap::{Args, Subcommand};
-use keyward_api::objects::{AES, RSA, TRIPLE_DES, USAGE_DECRYPT, USAGE_ENCRYPT};
+use keyward_api::objects::{AES, HMACS, RSA, TRIPLE_DES, USAGE_DECRYPT, USAGE_ENCRYPT};
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
-use keyward_kmip::Attribute;
+use keyward_kmip::{Attribute, Fields, Tag, Value};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
 use keyward_terminal::{ConnectArgs, Exit, Failure, fields, row};
@@ -93,8 +95,36 @@ fn algorithm(object: &v1::ObjectMetadata) -> Option<String> {
         AES => "AES".to_owned(),
         RSA => "RSA".to_owned(),
         TRIPLE_DES => "3DES".to_owned(),
+        hmac if HMACS.contains(&hmac) => {
+            format!("HMAC-SHA{}", [1, 224, 256, 384, 512][(hmac - HMACS.start()) as usize])
+        }
         other => other.to_string(),
     })
+}
+
+/// Returns a value as people read it.
+fn readable(value: &Value) -> String {
+    match value {
+        Value::Structure(items) => {
+            Vec::from_iter(items.iter().map(|it| readable(&it.1))).join(", ")
+        }
+        Value::Integer(number) | Value::Enumeration(number) => number.to_string(),
+        Value::LongInteger(number) => number.to_string(),
+        Value::Interval(seconds) => format!("{seconds} s"),
+        Value::BigInteger(bytes) | Value::Bytes(bytes) => hex::encode(&bytes[..]),
+        Value::Boolean(value) => value.to_string(),
+        Value::Text(text) => text.clone(),
+        Value::Date(seconds) => date(Some(&Timestamp { seconds: *seconds, nanos: 0 })),
+    }
+}
+
+fn attributes(object: &v1::ObjectMetadata) -> BTreeMap<&str, String> {
+    let shown = |name: &str, text: &str| {
+        let it = Attribute::from_stored(name, text);
+        let plain = it.value_as().and_then(|it: Fields<'_>| it.need::<&str>(Tag::NAME_VALUE));
+        plain.map_or_else(|_| readable(&it.value), str::to_owned)
+    };
+    object.attributes.iter().map(|(name, text)| (&**name, shown(name, text))).collect()
 }
 
 fn search(key_id: String, name: Option<&str>) -> v1::ListObjectsRequest {
@@ -189,7 +219,10 @@ async fn list(
         rows.extend(page.objects.iter().map(|it| {
             row![
                 ObjectId = it.object_id,
-                Name = it.attributes.get("Name"),
+                Name = attributes(it).get("Name").map(|name| match format {
+                    Format::Table => format!("{name:.80}"),
+                    Format::Json => name.clone(),
+                }),
                 ObjectType = it.object_type,
                 Algorithm = algorithm(it),
                 Length = it.length,
@@ -225,7 +258,7 @@ fn show(format: Format, it: &v1::ObjectMetadata) {
         DeactivationDate = optional_date(it.deactivation_date),
         CompromiseDate = optional_date(it.compromise_date),
         PurgeDate = optional_date(it.purge_date),
-        Attributes = it.attributes
+        Attributes = attributes(it)
     ];
     print_fields(format, &shown);
 }

@@ -14,9 +14,34 @@ use crate::waiting;
 /// The options of a new certificate.
 #[derive(Args)]
 pub struct Names {
-    /// Host names and addresses that clients connect to [default: the present ones, and those of the members]
+    /// Add these host names and addresses to those of the certificate [default: those of the members]
     #[arg(long, value_delimiter = ',', value_name = "NAME")]
     names: Vec<String>,
+    /// Remove these
+    #[arg(long, value_delimiter = ',', value_name = "NAME")]
+    remove_names: Vec<String>,
+}
+
+impl Names {
+    /// Returns all names of the new certificate, or none if the Region should choose.
+    async fn resolve(self, operator: &Client) -> Result<Vec<String>, Failure> {
+        if self.names.is_empty() && self.remove_names.is_empty() {
+            return Ok(Vec::new());
+        }
+        let mut all = operator.call(v1::GetKmipCertificateRequest {}).await?.names;
+        if let Some(absent) = self.remove_names.iter().find(|it| !all.contains(it)) {
+            return Err(Failure::usage(format!("the certificate has no name {absent}"))
+                .next("`keyward kmip certificate show` lists them"));
+        }
+        all.retain(|it| !self.remove_names.contains(it) && !self.names.contains(it));
+        // The first name is also the common name.
+        all.splice(..0, self.names);
+        if all.is_empty() {
+            Err(Failure::usage("the certificate needs a name").next("add one with --names"))
+        } else {
+            Ok(all)
+        }
+    }
 }
 
 /// The commands of `keyward kmip certificate`.
@@ -54,7 +79,8 @@ impl CertificateCommand {
         };
         let file = ca_out.map(|path| NewFile::open(&path, 0o644)).transpose()?;
         let it = match change {
-            Some((Names { names }, new_authority)) => {
+            Some((names, new_authority)) => {
+                let names = names.resolve(operator).await?;
                 waiting(operator.call(v1::ReplaceKmipCertificateRequest { names, new_authority }))
                     .await?
             }

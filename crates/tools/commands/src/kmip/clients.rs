@@ -10,7 +10,7 @@ use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
-use keyward_terminal::{Failure, NewFile, fields, pem, row};
+use keyward_terminal::{Failure, NewFile, errln, fields, pem, row};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use zeroize::Zeroizing;
 
@@ -66,7 +66,14 @@ pub enum ClientCommand {
 impl ClientCommand {
     pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
         match self {
-            Self::Add(args) => return args.run(client, format).await,
+            Self::Add(args) => {
+                let new_directory = Some(args.out.clone()).filter(|it| !it.exists());
+                // This removes only an empty directory.
+                return args
+                    .run(client, format)
+                    .await
+                    .inspect_err(|_| drop(new_directory.map(std::fs::remove_dir)));
+            }
             Self::List(KeyArg { key_id }) => {
                 let all =
                     waiting(client.call(v1::ListKmipClientsRequest { key_id })).await?.clients;
@@ -86,13 +93,19 @@ impl ClientCommand {
             Self::Remove { name, key, fingerprint } => {
                 // OpenSSL prints colons between the bytes.
                 let fingerprint = fingerprint.map(|it| it.replace(':', ""));
+                let done = match fingerprint {
+                    Some(_) => {
+                        "removed this certificate, on every node. The client's others still work"
+                    }
+                    None => "removed, on every node. It keeps the keys that it has fetched",
+                };
                 waiting(client.call(v1::RemoveKmipClientRequest {
                     key_id: key.key_id,
                     client_name: name,
                     fingerprint,
                 }))
                 .await?;
-                print_done(format, "removed, on every node. It keeps the keys that it has fetched");
+                print_done(format, done);
             }
         }
         Ok(())
@@ -175,6 +188,12 @@ impl AddArgs {
             failure.next(format!("the client was added: add it again with another --out, and remove the certificate {digits}"))
         })?;
         let client = added.client.unwrap_or_default();
+        if !client.enabled {
+            errln!(
+                "warning: its user is disabled, so it cannot call yet: `keyward principal enable {}`",
+                client.arn
+            );
+        }
         let not_after = client
             .certificates
             .iter()

@@ -184,22 +184,20 @@ fn copy_of(
     Ok(request)
 }
 
-/// Stores an object, and says what has happened.
-async fn store(client: &Client, request: v1::CreateObjectRequest) -> Result<&'static str, String> {
+/// Stores an object, and says what has happened. Fails if no other object would fare better.
+async fn store(
+    client: &Client,
+    request: v1::CreateObjectRequest,
+) -> Result<Result<&'static str, String>, Failure> {
     let describe = v1::DescribeObjectRequest {
         key_id: request.key_id.clone(),
         object_id: request.object_id.clone(),
     };
     let (origin, state) = (request.attributes.get(ORIGIN).cloned(), request.state.clone());
-    match client.call(request).await {
+    Ok(match client.call(request).await {
         Ok(_) => Ok("imported"),
         Err(error) if error.code.as_deref() == Some("AlreadyExistsException") => {
-            let own = client
-                .call(describe)
-                .await
-                .map_err(|error| error.to_string())?
-                .object
-                .unwrap_or_default();
+            let own = client.call(describe).await?.object.unwrap_or_default();
             let is_in_use = |state: &str| matches!(state, "PreActive" | "Active");
             match state.as_deref() {
                 _ if own.attributes.get(ORIGIN) != origin.as_ref() => {
@@ -212,8 +210,16 @@ async fn store(client: &Client, request: v1::CreateObjectRequest) -> Result<&'st
                 _ => Ok("imported earlier"),
             }
         }
-        Err(error) => Err(error.to_string()),
-    }
+        Err(error)
+            if matches!(
+                error.code.as_deref(),
+                Some("ValidationException" | "LimitExceededException")
+            ) =>
+        {
+            Err(error.to_string())
+        }
+        Err(error) => return Err(error.into()),
+    })
 }
 
 impl ImportArgs {
@@ -249,7 +255,7 @@ impl ImportArgs {
                             ..copy
                         },
                     )
-                    .await
+                    .await?
                 }
                 Err(error) => Err(error.message),
             };

@@ -4,12 +4,13 @@ use keyward_api::{
     AddKmipClientRequest, AddKmipClientResponse, KmipClientCertificate, ListKmipClientsRequest,
     ListKmipClientsResponse, RemoveKmipClientRequest, RemoveKmipClientResponse, date,
 };
-use keyward_authority::{KmipHolder, fingerprint};
+use keyward_authority::{KmipHolder, fingerprint, is_usable_key};
 use keyward_model::limits::KMIP_CERTIFICATE_DAYS;
 use keyward_model::{EntityKind, KmsError, PrincipalArn, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{ClientCertificate, Key, KmipClient, ObjectCommand, PortCertificate, State};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
+use x509_parser::public_key::PublicKey;
 
 use crate::certificates::kmip_port::{no_port_certificate, open_kmip_authority};
 use crate::host::invocation::is_repeated;
@@ -47,6 +48,10 @@ fn registered(der: Vec<u8>, now: Timestamp) -> Result<ClientCertificate, KmsErro
         return Err(invalid(
             "is of X.509 version 1, which TLS no longer accepts: issue it again with any extension",
         ));
+    }
+    let is_rsa = matches!(parsed.public_key().parsed(), Ok(PublicKey::RSA(it)) if (2048..=8192).contains(&it.key_size()));
+    if !is_usable_key(parsed.public_key().raw) && !is_rsa {
+        return Err(invalid("needs a key of RSA with 2048 to 8192 bits, P-256, P-384 or Ed25519"));
     }
     let not_after = Timestamp(parsed.validity().not_after.timestamp().saturating_mul(1000));
     if not_after <= now {
@@ -99,6 +104,13 @@ impl<E: NodeEnv> Keys<E> {
         r: &AddKmipClientRequest,
     ) -> Result<Vec<u8>, KmsError> {
         match (r.public_key.is_empty(), r.certificate.is_empty(), r.validity_days) {
+            (true, false, None)
+                if [&port.authority, &port.certificate].contains(&&r.certificate) =>
+            {
+                return Err(KmsError::validation(
+                    "this certificate belongs to the KMIP port: pass that of the client",
+                ));
+            }
             (true, false, None) => return Ok(r.certificate.clone()),
             (false, true, _) => {}
             _ => {
