@@ -261,6 +261,10 @@ bugs! {
     LaterMaterialIgnored "later-material-ignored"
     /// Key material encrypts before a backup job has stored it.
     UsedBeforeStored "used-before-stored"
+    /// The creation of an object succeeds before a backup job has stored it.
+    ReturnedBeforeStored "returned-before-stored"
+    /// A Region never fetches the objects of its replicas.
+    ObjectsNotFetched "objects-not-fetched"
     /// A restore takes for merged whatever one of its sources has merged.
     MergesInherited "merges-inherited"
     /// A Region does not report the ends of its store that it lacks.

@@ -17,7 +17,7 @@ const OWN_EVENTS: &str = "ActivateDomainKey AdoptAuditRecords AnnounceChange App
     ExportSigningKeys ExportToRecoveryKey FoundRegion PurgeObject ReaddressNodes RecoverOperator \
     RecoverRegion RegisterRoot RemoveAuditSegments RenewDevelopmentCertificate RestoreAuditSegment \
     RestoreRegion ResumeNode RotateKey SummarizeCalls SynchronizeIdentity \
-    SynchronizeMultiRegionKey UseApproval";
+    SynchronizeMultiRegionKey SynchronizeObject UseApproval";
 
 /// The errors of AWS's protocols that stand for a reason, and not for a code.
 const ERRORS_OF_REASONS: [&str; 2] = ["RequestTimeout", "PackedPolicyTooLarge"];

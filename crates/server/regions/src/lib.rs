@@ -15,6 +15,7 @@
 //!
 //! # Files
 //! * `pull.rs` pulls the feeds of other Regions, and `link.rs` has the state of each link.
+//! * `pull/objects.rs` fetches the objects of multi-Region keys.
 //! * `pull/secrets.rs` fetches the secrets of access keys, and keeps signing keys topped up.
 //! * `pull/comparison.rs` finds what a restored Region has lost, and `pull/serve.rs` serves pulls.
 //! * `forward.rs` forwards signed requests.

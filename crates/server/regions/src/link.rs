@@ -184,12 +184,23 @@ impl Links {
             });
             let mut unshipped = state.feed_after(applied).take(UNSHIPPED_MAX);
             let oldest = unshipped.next();
-            let behind = link.head.saturating_sub(peer.cursor.index);
+            let missing = || state.missing_objects(&peer.region, None);
+            let behind = link
+                .head
+                .saturating_sub(peer.cursor.index)
+                .saturating_add(missing().count() as u64);
+            let no_room = missing().find(|it| it.lacks_room).map(|it| {
+                format!("objects of {} exceed their account's budget here: see `keyward quota budget set`", it.key)
+            });
             LinkStatus {
                 region: peer.region.clone(),
                 last_contact_ms: since(link.last_contact),
                 last_pull_ms: since(link.last_pull),
-                failing: other_history.into_iter().chain(link.failing).reduce(|a, b| a + "; " + &b),
+                failing: other_history
+                    .into_iter()
+                    .chain(no_room)
+                    .chain(link.failing)
+                    .reduce(|a, b| a + "; " + &b),
                 behind,
                 // The other Region can send any time, so the subtraction must not overflow.
                 behind_ms: (behind > 0)

@@ -6,8 +6,8 @@ use std::collections::BTreeSet;
 use keyward_model::{EntityKind, KeyId, KeyMaterialId, PrincipalArn, Region};
 use keyward_state::codec::{self, CodecError};
 use keyward_state::{
-    AccessKeyView, Cursor, Entity, ForeignPrincipal, Frozen, HistoryId, KeyView, OutsideAuthority,
-    RegionVersion, SigningScopes, Version,
+    AccessKeyView, Cursor, Entity, ForeignPrincipal, Frozen, HistoryId, KeyView, ObjectPage,
+    OutsideAuthority, RegionVersion, SigningScopes, Version,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -62,6 +62,14 @@ pub enum RegionRequest {
         /// The keys and their materials.
         #[serde(with = "codec::Requires::<18>")]
         wanted: Vec<WantedMaterials>,
+    },
+    /// Requests the objects of a key that have changed after a place in the feed.
+    Objects {
+        /// The key.
+        #[serde(with = "codec::Requires::<18>")]
+        key: KeyId,
+        /// The place.
+        after: Cursor,
     },
 }
 
@@ -124,6 +132,8 @@ pub enum RegionResponse {
         /// The materials of the others in the order of the request, sealed for the HSM of the requesting Region.
         message: Vec<u8>,
     },
+    /// A page of objects.
+    Objects(ObjectPage),
 }
 
 /// A page of a Region's feed.
@@ -335,6 +345,10 @@ mod tests {
                 services: ["kms".to_owned()].into(),
             }),
             encode(&RegionRequest::Pull(pull)),
+            encode(&RegionRequest::Objects {
+                key: KeyId::from_parts(true, [4; 16]),
+                after: applied,
+            }),
             encode(&RegionRequest::Announce { ca_certificate: vec![1; 300] }),
             encode(&RegionResponse::Page(page)),
             encode(&RegionResponse::Materials(vec![sealed])),

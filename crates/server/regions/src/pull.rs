@@ -5,6 +5,7 @@ mod known_bugs;
 mod look_ahead;
 mod materials;
 mod next_page;
+mod objects;
 mod secrets;
 mod serve;
 
@@ -188,6 +189,8 @@ struct Puller<L: LocalRegion> {
     next: Option<next_page::NextPage>,
     renewal: RenewalPass,
     pass: Option<comparison::Pass>,
+    /// The key whose objects were requested last.
+    objects_of: Option<KeyId>,
 }
 
 /// The position in a feed that contains a key which cannot be applied. The cursor stays before that
@@ -233,6 +236,7 @@ pub async fn pull<L: LocalRegion>(
         next: None,
         renewal: RenewalPass::default(),
         pass: None,
+        objects_of: None,
     };
     let mut retry_delay = RETRY_DELAY;
     // An earlier leader may have applied changes without fencing them. A pull reports changes as
@@ -253,6 +257,7 @@ pub async fn pull<L: LocalRegion>(
             // A key that the other Region refuses must not keep lost grants alive.
             if matches!(pulled, Ok(()) | Err(PullError::Rejected(_))) {
                 puller.compare_next_page().await?;
+                puller.pull_objects().await?;
             }
             pulled
         };
@@ -295,7 +300,8 @@ impl<L: LocalRegion> Puller<L> {
     /// Returns the request for the page after `after`, or else for the next changes.
     fn pull_request(&self, peer: &PeerRegion, after: Option<Cursor>) -> PullRequest {
         let state = self.local.state();
-        let is_idle = after.is_none() && self.pass.is_none();
+        let is_idle =
+            after.is_none() && self.pass.is_none() && self.wanted_objects(&state).is_none();
         let wait = if is_idle { LONG_POLL_TIMEOUT } else { Duration::ZERO };
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
         let (applied, history) = (peer.cursor, state.history_id());

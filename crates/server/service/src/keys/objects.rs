@@ -30,13 +30,11 @@ impl CallContext<'_> {
             "is no symmetric encryption key"
         } else if key.key_type.origin != Origin::Generated || self.state.is_aws_managed(key) {
             "is imported, in a custom key store, or managed by a service"
-        } else if key.id.is_multi_region() {
-            "is a multi-Region key, and objects are not replicated"
         } else {
             return Ok(key);
         };
         Err(KmsError::unsupported(format!(
-            "{} cannot have objects, because it {why}: use a key from `keyward key create` without options",
+            "{} cannot have objects, because it {why}: use a key from `keyward key create`, with no other option than --multi-region",
             permitted.arn.as_str()
         )))
     }

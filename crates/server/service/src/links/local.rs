@@ -15,8 +15,8 @@ use keyward_regions::{
     WantedMaterials,
 };
 use keyward_state::{
-    AccessKeyView, Command, KeyView, MultiRegionKey, PeerRegion, RegionVersion, SealedToken,
-    SecretsCommand, State,
+    AccessKeyView, Command, KeyView, MultiRegionKey, ObjectCommand, PeerRegion, RegionVersion,
+    SealedToken, SecretsCommand, State,
 };
 
 use super::{AUTHORITY_REPLACED_AFTER, RegionLinks};
@@ -75,9 +75,26 @@ impl<E: NodeEnv> LocalRegion for RegionLinks<E> {
                 }
                 _ => Default::default(),
             };
+            let objects = match &command {
+                Command::Object(command) => Some(command.clone()),
+                _ => None,
+            };
             let before = self.host.node.state();
             self.change_recorded(deadline, command).await?;
             let state = self.host.node.state();
+            if let Some(ObjectCommand::Merge(cursor, page)) = objects.as_deref() {
+                for object in &page.objects {
+                    let condition = object.state(state.date()).name();
+                    let details = [
+                        ("region", cursor.region.as_str()),
+                        ("objectId", &object.id),
+                        ("state", condition),
+                    ];
+                    let details =
+                        details.map(|(name, text)| (name, keyward_audit::Value::Str(text)));
+                    self.host.record_event("SynchronizeObject", &state, cursor.key, &details);
+                }
+            }
             self.charge_for(&before, &state, &synchronized).await;
             for key in synchronized {
                 let change = if before.key(&key).is_some() { "changed" } else { "created" };

@@ -64,9 +64,9 @@ impl<E: NodeEnv> RegionLinks<E> {
                 RegionRequest::Pull(_)
                 | RegionRequest::Announce { .. }
                 | RegionRequest::HasBundle { .. } => PeerAction::ReadFeed,
-                RegionRequest::Materials { .. } | RegionRequest::MaterialBatch { .. } => {
-                    PeerAction::FetchKeyMaterial
-                }
+                RegionRequest::Materials { .. }
+                | RegionRequest::MaterialBatch { .. }
+                | RegionRequest::Objects { .. } => PeerAction::FetchKeyMaterial,
                 RegionRequest::AccessKeySecrets(_) | RegionRequest::SigningKeys { .. } => {
                     PeerAction::FetchAccessKeySecrets
                 }
@@ -83,6 +83,11 @@ impl<E: NodeEnv> RegionLinks<E> {
                 }
                 RegionRequest::MaterialBatch { wanted } => {
                     this.if_still_serving(this.export_batch(&state, &peer, &wanted).await)
+                }
+                // A follower may lack an object, and would call its page the last.
+                RegionRequest::Objects { .. } if !this.leads() => RegionResponse::NotLeader,
+                RegionRequest::Objects { key, after } => {
+                    RegionResponse::Objects(this.state().object_page(&from, key, &after))
                 }
                 RegionRequest::AccessKeySecrets(ids) => {
                     this.serve_secrets(&state, &peer, &ids, None).await

@@ -54,7 +54,12 @@ fn reserve_of(command: &Command) -> Option<u64> {
         | Command::AddCertificate { .. }
         | Command::IssueCertificate { create_as: None, .. }
         | Command::RenewCertificate { .. } => Some(2),
-        Command::Object(command) if matches!(&**command, ObjectCommand::Update(.., it) if it.is_revocation()) => Some(2),
+        Command::Object(command) => match &**command {
+            ObjectCommand::Update(.., change) if change.is_revocation() => Some(2),
+            // It leaves out the new objects that do not fit.
+            ObjectCommand::Merge(..) => None,
+            _ => Some(0),
+        },
         // Whoever cleans up needs credentials.
         Command::CreateSession { .. } | Command::CreateAccessKey { .. } => Some(1),
         _ => Some(0),

@@ -37,8 +37,8 @@ pub use self::multi_region::{
     RelatedKey, ReplicationState, SharedProperties, Version,
 };
 pub use self::objects::{
-    Attributes, ClientCertificate, KmipClient, Object, ObjectChange, ObjectCommand, ObjectDates,
-    ObjectForm, ObjectKind, ObjectState, PortCertificate, Transition,
+    Attributes, ClientCertificate, KmipClient, Object, ObjectChange, ObjectCommand, ObjectCursor,
+    ObjectDates, ObjectForm, ObjectKind, ObjectPage, ObjectState, PortCertificate, Transition,
 };
 pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
@@ -83,6 +83,7 @@ pub struct KeysPart {
     multi_region: RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>>,
     objects: objects::Objects,
     last_object_purge: u64,
+    object_cursors: objects::replicas::ObjectCursors,
     clients: objects::clients::Clients,
     port_certificate: Option<Arc<PortCertificate>>,
 }
@@ -142,6 +143,7 @@ pub(crate) const ROWS: &[Declaration] = &[
     objects::rows::ObjectsTable::DECLARATION,
     objects::rows::ObjectPurgeRow::DECLARATION,
     objects::clients::KmipClientsTable::DECLARATION,
+    objects::replicas::ObjectCursorsTable::DECLARATION,
     objects::port::PortCertificateRow::DECLARATION,
 ];
 

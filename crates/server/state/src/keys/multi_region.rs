@@ -285,6 +285,9 @@ pub struct KeyView {
     pub declined_offer: Option<OfferId>,
     /// The generation of the last replica that the Region could not create, and the reason.
     pub failed_replica: Option<(u64, String)>,
+    /// Whether the key has objects there, which may have changed.
+    #[serde(with = "crate::codec::Since::<18>")]
+    pub has_objects: bool,
 }
 
 /// The shared properties of a multi-Region key, as one Region has them.

@@ -22,7 +22,7 @@ pub struct Conflict {
     /// The other Region.
     #[serde(with = "crate::codec::Requires::<10>")]
     pub region: Region,
-    /// An ARN, or the id of a key or an access key, or the fingerprint of an authority.
+    /// An ARN, or the id of a key, an object or an access key, or the fingerprint of an authority.
     pub subject: String,
     /// What has happened.
     pub kind: ConflictKind,
@@ -45,6 +45,8 @@ pub enum ConflictKind {
     /// This Region has started from old disks. Unlike a restore, that had no plan which named the
     /// losses. The subject is the Region.
     OldDisks,
+    /// Two Regions or two histories have changed an object, or have given its id or its name to different ones.
+    Object(#[serde(with = "crate::codec::Requires::<18>")] ()),
 }
 
 impl Conflicts {
@@ -65,6 +67,7 @@ impl ConflictKind {
             Self::Disabled => "disabled",
             Self::Overwritten => "overwritten",
             Self::OldDisks => "old-disks",
+            Self::Object(()) => "object",
         }
     }
 }

@@ -142,6 +142,7 @@ impl ReplicationPart {
             deletions: row.deletions.clone(),
             declined_offer: row.declined_offer,
             failed_replica: row.failed_replica.clone(),
+            has_objects: self.object_rows(row.key) > 0,
         })
     }
 

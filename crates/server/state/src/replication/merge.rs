@@ -246,11 +246,13 @@ impl Tx<'_, ReplicationPart> {
         if view.shared.is_none() {
             self.remove_failed_replica(from, view)?;
         }
-        if self.state.key(&view.key).is_some() {
-            self.keys().update_key_state(view.key)
-        } else {
-            Ok(())
+        if self.state.key(&view.key).is_none() {
+            return Ok(());
         }
+        if view.has_objects && self.state.version() >= RegionVersion::OBJECTS {
+            self.keys().expect_objects(view.key, from);
+        }
+        self.keys().update_key_state(view.key)
     }
 
     /// Deletes a key that this Region had deleted before it was restored from older disks.

@@ -9,6 +9,7 @@ mod identities;
 mod import;
 mod keys;
 mod malicious;
+mod objects;
 mod oidc_providers;
 mod principals;
 mod random;
@@ -64,6 +65,7 @@ struct TestRegion {
     store: MemStore,
     commands: u64,
     now: i64,
+    link_version: keyward_state::RegionVersion,
 }
 
 impl TestRegion {
@@ -74,6 +76,7 @@ impl TestRegion {
             store: MemStore::default(),
             commands: 0,
             now: 1_000_000,
+            link_version: keyward_state::RegionVersion::OLDEST,
         };
         let root: keyward_sealed::RootId =
             "memory:00112233445566778899aabbccddeeff".parse().expect("a root id");
@@ -228,7 +231,7 @@ impl TestRegion {
             .collect();
         let access_keys = self.access_key_updates(&peer.region_id, &rows);
         self.run(Command::MergeFeed {
-            version: keyward_state::RegionVersion::OLDEST,
+            version: self.link_version,
             from,
             cursor,
             keys,

@@ -91,7 +91,7 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
     );
     let text = format!(
         "These Regions have lost changes. Repeat those that you still want in their Region, and enable the disabled\n\
-         principals there. After old-disks, merge the last backup from before: see docs/operate/restore.md#decide-what-is-left-open.\n\
+         principals there. For old-disks and object, see docs/operate/restore.md#decide-what-is-left-open.\n\
          Then: keyward region dismiss-conflicts {}",
         history.conflict_count
     );

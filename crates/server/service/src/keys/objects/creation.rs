@@ -3,6 +3,7 @@
 use keyward_api::objects::{AES, FORMAT_PKCS_1, FORMAT_RAW, HMACS, RSA, TRIPLE_DES};
 use keyward_api::{CreateObjectRequest, CreateObjectResponse};
 use keyward_crypto::SecretBytes;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeySpec, KmsError};
 use keyward_raft::NodeEnv;
 use keyward_state::{Attributes, Object, ObjectCommand, ObjectForm, ObjectKind};
@@ -55,6 +56,9 @@ impl<E: NodeEnv> Keys<E> {
             };
             let objects = drafts.into_iter().map(seal).collect::<Result<_, KmsError>>()?;
             self.change_objects(ctx, ObjectCommand::Create(objects, step)).await?;
+        }
+        if on(Bug::ReturnedBeforeStored) {
+            return Ok(CreateObjectResponse {});
         }
         // Both halves of a pair are one change, so they are stored together.
         let state = self.host.state_after_change(ctx.deadline).await?;

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use keyward_api::Operation;
+use keyward_model::lineage::HistoryId;
 use keyward_model::{ErrorCode, KeyId, KmsError, RegionVersion, Timestamp};
 use keyward_sealed::SealedObject;
 
@@ -57,7 +58,12 @@ impl Object {
         Ok(())
     }
 
-    fn change(&mut self, change: &ObjectChange, now: Timestamp) -> Result<(), KmsError> {
+    fn change(
+        &mut self,
+        change: &ObjectChange,
+        by: HistoryId,
+        now: Timestamp,
+    ) -> Result<(), KmsError> {
         if change.revision.is_some_and(|revision| revision != self.revision) {
             let why = format!("object {} has changed meanwhile: read it again", self.id);
             return Err(KmsError::new(ErrorCode::ConflictException, why));
@@ -79,6 +85,10 @@ impl Object {
         change.transition.map_or(Ok(()), |step| self.take(step, now))?;
         self.attributes =
             self.attributes.changed(&change.set, &change.removed, change.is_revocation())?;
+        let by = by.first_chunk().copied().unwrap_or_default();
+        if self.revised_by.0 != by {
+            self.revised_by = (by, self.revision);
+        }
         (self.changed, self.revision) = (now, self.revision.saturating_add(1));
         Ok(())
     }
@@ -91,39 +101,41 @@ impl Tx<'_, KeysPart> {
         match command {
             ObjectCommand::Create(objects, step) => self.create_objects(objects, *step)?,
             ObjectCommand::Update(key, id, change) => {
-                self.state.key_for(Operation::UpdateObject, *key)?;
+                self.state.check_writable(Operation::UpdateObject, *key)?;
                 let mut object = Object::clone(self.state.live_object(*key, id)?);
-                object.change(change, now)?;
-                self.put_object(object);
+                object.change(change, self.state.history_id(), now)?;
+                self.store_object(object);
             }
             ObjectCommand::Destroy(key, id) => {
-                self.state.key_for(Operation::DestroyObject, *key)?;
+                self.state.check_writable(Operation::DestroyObject, *key)?;
                 let mut object = Object::clone(self.state.live_object(*key, id)?);
                 if object.state(now) == ObjectState::Active {
                     return Err(refuse(&object, "is active: revoke it before you destroy it"));
                 }
                 disable(&mut object.destroy_counts, self.state.history_id());
-                self.put_object(Object { destroyed: now, changed: now, ..object });
+                self.store_object(Object { destroyed: now, changed: now, ..object });
             }
             ObjectCommand::BringBack(key, id) => {
-                self.state.key_for(Operation::RestoreObject, *key)?;
+                self.state.check_writable(Operation::RestoreObject, *key)?;
                 let mut object = Object::clone(self.state.stored_object(*key, id)?);
                 if !object.is_destroyed() {
                     return Err(refuse(&object, "is not destroyed"));
                 }
                 object.destroy_counts.values_mut().for_each(|count| count.lifted = count.total);
-                self.put_object(Object { changed: now, ..object });
+                self.store_object(Object { changed: now, is_purged_elsewhere: false, ..object });
             }
             ObjectCommand::Purge(key, id, destroyed) => {
                 let object = Object::clone(self.state.stored_object(*key, id)?);
                 if !object.is_destroyed()
                     || object.destroyed != *destroyed
+                    || !self.state.may_purge(&object)
                     || self.state.purge_date(&object) > now
                 {
                     return Err(refuse(&object, "is not due for its purge"));
                 }
                 self.purge_object(object);
             }
+            ObjectCommand::Merge(cursor, page) => self.merge_page(cursor, page)?,
             ObjectCommand::AddClient(key, arn, certificate) => {
                 self.add_client(*key, arn, certificate)?
             }
@@ -144,7 +156,7 @@ impl Tx<'_, KeysPart> {
     ) -> Result<(), KmsError> {
         let (now, mut created) = (self.date(), Vec::<Object>::new());
         for object in objects {
-            self.state.key_for(Operation::CreateObject, object.key)?;
+            self.state.check_writable(Operation::CreateObject, object.key)?;
             if self.state.object(object.key, &object.id).is_some()
                 || created.iter().any(|it| it.id == object.id)
             {
@@ -160,7 +172,7 @@ impl Tx<'_, KeysPart> {
         }
         for object in created {
             self.backups().note_new_material(object.key, object.content.id());
-            self.put_object(object);
+            self.store_object(object);
         }
         Ok(())
     }
@@ -168,7 +180,7 @@ impl Tx<'_, KeysPart> {
     /// Removes the content, and has every node purge it from its files.
     pub(super) fn purge_object(&mut self, object: Object) {
         self.put_object_purge(ObjectPurge(self.state.deletion_count() + 1));
-        self.put_object(Object {
+        self.store_object(Object {
             content: SealedObject::default(),
             attributes: Attributes::default(),
             ..object
@@ -183,5 +195,6 @@ impl Tx<'_, KeysPart> {
         for client in self.state.kmip_clients_of(key).cloned().collect::<Vec<_>>() {
             self.remove_kmip_client(&client);
         }
+        self.remove_object_cursors(key);
     }
 }

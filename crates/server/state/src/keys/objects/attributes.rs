@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// Names with their values, sorted by name. They are one text, because a map would take more memory than the
 /// rest of an object. Each name and each value ends with a zero byte.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Attributes(Box<str>);
 
 /// Returns the name without the number of its instance.
@@ -50,6 +50,11 @@ impl Attributes {
     ) -> Result<Self, KmsError> {
         let kept = self.iter().filter(|(name, _)| !removed.iter().any(|it| it == name));
         Self::within(kept.chain(set.iter()).collect(), if is_revocation { 2 } else { 1 })
+    }
+
+    /// Returns whether this Region could have made these attributes.
+    pub(super) fn is_valid(&self) -> bool {
+        Self::within(self.iter().collect(), 2).is_ok_and(|it| it == *self)
     }
 
     /// Returns each name and its value.

@@ -5,7 +5,9 @@ use std::sync::Arc;
 use keyward_model::{KeyId, PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::{Attributes, ClientCertificate, Object, ObjectDates, PortCertificate};
+use super::{
+    Attributes, ClientCertificate, Object, ObjectCursor, ObjectDates, ObjectPage, PortCertificate,
+};
 use crate::command::Command;
 use crate::ids::Fingerprint;
 use crate::keys::KeysPart;
@@ -61,15 +63,23 @@ pub enum ObjectCommand {
     RemoveClient(KeyId, PrincipalArn, Option<Fingerprint>),
     /// Sets the certificate of the port, if it still has this one.
     SetPortCertificate(PortCertificate, Option<Vec<u8>>),
+    /// Merges the objects that another Region has sent, if the cursor is still this one.
+    Merge(ObjectCursor, ObjectPage),
 }
 
 impl ObjectCommand {
     /// Erases the content of objects that `state` has purged. Their sizes stay, so that applying the log again
     /// gives the same verdicts of budgets. Returns whether the command changed.
     pub(crate) fn scrub(&mut self, state: &KeysPart) -> bool {
-        let Self::Create(objects, _) = self else { return false };
-        let is_purged =
-            |it: &&mut Object| state.object(it.key, &it.id).is_some_and(|it| it.is_purged());
+        let (objects, is_new) = match self {
+            Self::Create(objects, _) => (objects, true),
+            Self::Merge(_, page) => (&mut page.objects, false),
+            _ => return false,
+        };
+        let is_purged = |it: &&mut Object| {
+            let own = if is_new { state.object(it.key, &it.id) } else { state.row_of(it).ok() };
+            own.is_some_and(|own| own.is_purged())
+        };
         objects
             .iter_mut()
             .filter(is_purged)

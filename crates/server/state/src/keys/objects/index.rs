@@ -1,4 +1,4 @@
-//! Finds objects by their id, by their name, and by the date of their purge.
+//! Finds objects by their id, by their name, by their last change, and by the date of their purge.
 
 use std::ops::Bound;
 use std::sync::Arc;
@@ -24,6 +24,8 @@ pub(in crate::keys) struct Objects {
 struct OfKey {
     by_id: RedBlackTreeMapSync<Id, Arc<Object>>,
     by_name: RedBlackTreeMapSync<(u64, Id), ()>,
+    /// Those of a multi-Region key, by their places in the feed.
+    by_change: RedBlackTreeMapSync<u64, Arc<Object>>,
     /// How many are not destroyed.
     count: usize,
 }
@@ -54,6 +56,9 @@ impl Objects {
         }
         let Some(of_key) = self.of_keys.get_mut(&object.key) else { return };
         names(&object).for_each(|name| of_key.by_name.insert_mut(name, ()));
+        if object.feed_index > 0 {
+            of_key.by_change.insert_mut(object.feed_index, Arc::clone(&object));
+        }
         of_key.count += usize::from(!object.is_destroyed());
         of_key.by_id.insert_mut(Arc::clone(&object.id), object);
     }
@@ -66,6 +71,7 @@ impl Objects {
         for name in names(&old) {
             of_key.by_name.remove_mut(&name);
         }
+        of_key.by_change.remove_mut(&old.feed_index);
         of_key.count -= usize::from(!old.is_destroyed());
         of_key.by_id.remove_mut(&old.id);
         if of_key.by_id.is_empty() {
@@ -115,6 +121,17 @@ impl KeysPart {
         })
     }
 
+    /// Returns the objects of a multi-Region key that have changed after this place in the feed, in that order.
+    pub(super) fn objects_changed(
+        &self,
+        key: KeyId,
+        after: u64,
+    ) -> impl Iterator<Item = &Arc<Object>> {
+        let (of_key, range) =
+            (self.objects.of_keys.get(&key), (Bound::Excluded(after), Bound::Unbounded));
+        of_key.into_iter().flat_map(move |it| it.by_change.range(range)).map(|(_, object)| object)
+    }
+
     /// Returns how many objects of a key are not destroyed.
     #[must_use]
     pub fn object_count(&self, key: KeyId) -> usize {
@@ -127,14 +144,14 @@ impl KeysPart {
         self.objects.of_keys.get(&key).map_or(0, |it| it.by_id.size())
     }
 
-    /// Returns the objects that were destroyed at least a waiting period before `now`.
+    /// Returns the objects that were destroyed at least a waiting period before `now`, and wait for no other Region.
     pub fn purges_due(&self, now: Timestamp) -> impl Iterator<Item = &Arc<Object>> {
         let due = self
             .objects
             .destroyed
             .keys()
             .take_while(move |(at, ..)| at.plus_days(OBJECT_WAIT_DAYS) <= now);
-        due.filter_map(|(_, key, id)| self.object(*key, id))
+        due.filter_map(|(_, key, id)| self.object(*key, id)).filter(|it| self.may_purge(it))
     }
 
     /// Returns the earliest date at which a destroyed object is purged. Time that nobody has witnessed does not

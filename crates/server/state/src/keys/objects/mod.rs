@@ -3,7 +3,7 @@
 //! * `rows.rs` has an object, and `attributes.rs` its attributes. `index.rs` finds objects.
 //! * `clients.rs` has the principals that may get their content, and `port.rs` the certificate that those see.
 //! * `command.rs` lists the changes, and `apply.rs` makes those of objects.
-//! * `merge.rs` joins what two histories know of an object.
+//! * `merge.rs` joins what two histories or two Regions know of an object, and `replicas.rs` exchanges objects with Regions.
 
 mod apply;
 mod attributes;
@@ -12,6 +12,7 @@ mod command;
 mod index;
 mod merge;
 pub(crate) mod port;
+pub(crate) mod replicas;
 pub(crate) mod rows;
 
 pub use attributes::Attributes;
@@ -19,4 +20,5 @@ pub use clients::{ClientCertificate, KmipClient};
 pub use command::{ObjectChange, ObjectCommand, Transition};
 pub(super) use index::{Objects, check};
 pub use port::PortCertificate;
+pub use replicas::{ObjectCursor, ObjectPage};
 pub use rows::{Object, ObjectDates, ObjectForm, ObjectKind, ObjectState};

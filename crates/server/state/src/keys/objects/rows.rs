@@ -76,7 +76,7 @@ pub struct ObjectForm {
 }
 
 /// The dates that a client can choose.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct ObjectDates {
     /// From then on, the object is active.
     pub activation: Option<Timestamp>,
@@ -117,16 +117,22 @@ pub struct Object {
     pub changed: Timestamp,
     /// How often its dates or attributes have changed.
     pub revision: i32,
+    /// The start of the id of the history that has made the latest of these changes, and the revision that it began with.
+    pub revised_by: ([u8; 4], i32),
     /// How often each history has destroyed it, and how many of these times a person has taken back.
     pub destroy_counts: BTreeMap<HistoryId, DisableCount>,
-    /// When it was last destroyed.
+    /// When this Region last destroyed it, or learned of that.
     pub destroyed: Timestamp,
+    /// Whether another Region has purged it after that. A replica waits for this.
+    pub is_purged_elsewhere: bool,
+    /// The place of its last change in this Region's feed. Zero unless its key is a multi-Region key.
+    pub feed_index: u64,
 }
 
 table! {
     /// Objects with their sealed content.
     ObjectsTable: Objects = 34, "objects" in keys::KeysPart, since OBJECTS,
-    backup AtOnce, restore Changes, link Ignores, budget Counts;
+    backup AtOnce, restore Changes, link Changes, budget Counts;
     row Object, key (KeyId, Arc<str>) as |(key, id)| [&key_row(key), id.as_bytes()].concat();
     key_of |object| (object.key, Arc::clone(&object.id));
     replaces |part, object| part.objects.get(object.key, &object.id);
@@ -149,7 +155,7 @@ impl Charged for Object {
     fn charge(&self) -> (AccountId, u64) {
         let names = self.attributes.values("Name").count();
         let bytes = 640
-            + 160 * names
+            + 160 * (names + usize::from(self.key.is_multi_region()))
             + self.id.len()
             + self.content.as_bytes().len()
             + self.attributes.bytes();
@@ -181,8 +187,11 @@ impl Object {
             created: Timestamp(0),
             changed: Timestamp(0),
             revision: 0,
+            revised_by: ([0; 4], 0),
             destroy_counts: BTreeMap::new(),
             destroyed: Timestamp(0),
+            is_purged_elsewhere: false,
+            feed_index: 0,
         }
     }
 
