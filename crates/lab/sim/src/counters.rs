@@ -53,6 +53,10 @@ pub struct Counters {
     pub cancelled: u64,
     /// How often time moved ahead by more than the waiting period of a deletion.
     pub dates_reached: u64,
+    /// Objects that callers have created.
+    pub objects: u64,
+    /// How often an object has opened in a final check.
+    pub objects_opened: u64,
     /// Deleted keys.
     pub deleted: u64,
     /// Times that the wall clock of a leader was set wrong.
@@ -195,6 +199,8 @@ impl Counters {
         self.scheduled += other.scheduled;
         self.cancelled += other.cancelled;
         self.dates_reached += other.dates_reached;
+        self.objects += other.objects;
+        self.objects_opened += other.objects_opened;
         self.deleted += other.deleted;
         self.wrong_leader_clocks += other.wrong_leader_clocks;
         self.wrong_follower_clocks += other.wrong_follower_clocks;

@@ -9,6 +9,7 @@ mod backup_store;
 mod callers;
 pub mod disaster;
 pub mod histories;
+mod objects;
 mod oracle;
 mod returns;
 
@@ -86,7 +87,10 @@ impl Operator {
             self.rng = SimRng::new(seed, RngStream::Fault(number));
             let kind = FaultKind::Numbered(number);
             if !self.regions.schedule.excludes(kind) {
-                let what = self.step(number).await?;
+                let mut what = self.step(number).await?;
+                if !self.oracle.keys.is_empty() && self.rng.permille(350) {
+                    what = format!("{what}; {}", self.change_object().await);
+                }
                 self.regions.record_fault(kind, what);
                 sleep(self.rng.between_ms(0, 150)).await;
                 self.look_around().await?;
@@ -99,6 +103,7 @@ impl Operator {
         self.reopen_everything().await;
         self.settle().await?;
         self.check_ciphertexts().await?;
+        self.check_objects().await?;
         let failures: Vec<_> = self.regions.clusters.iter().flat_map(|it| it.failures()).collect();
         failures.first().map_or(Ok(()), |failure| Err(format!("A NODE FAILED: {failure}")))
     }
@@ -223,7 +228,7 @@ impl Operator {
         self.regions.primary_of(&key).or_else(|| (0..REGIONS).find(has))
     }
 
-    /// Waits until the Regions agree on all keys, and on whom they admit.
+    /// Waits until the Regions agree on all keys and objects, and on whom they admit.
     async fn settle(&mut self) -> Result<(), String> {
         let end = self.regions.world.now() + AGREE_WITHIN;
         // Longer than a pull that was lost while the links were cut.
@@ -231,6 +236,7 @@ impl Operator {
         loop {
             let mut differences = regions_agree::key_differences(&self.regions);
             differences.extend(self.differences_in_access().await);
+            differences.extend(self.differences_in_objects().await);
             if differences.is_empty() {
                 return self.look_around().await;
             }

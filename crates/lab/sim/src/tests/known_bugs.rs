@@ -212,6 +212,8 @@ const FOUND: &[Case] = &[
     restores(Bug::CopyConfirmsMaterial, "A MATERIAL ENCRYPTS TOO EARLY"),
     restores(Bug::LostRestrictionOverwritten, "A DENIED CALLER IS ADMITTED"),
     Case { backups: true, ..case(Bug::UsedBeforeStored, "USED BEFORE IT WAS STORED") },
+    Case { backups: true, ..case(Bug::ReturnedBeforeStored, "RETURNED BEFORE IT WAS STORED") },
+    restores(Bug::ObjectsNotFetched, "REGIONS DIFFER"),
     histories(Bug::MergesInherited, "A DISABLED CALLER IS ADMITTED"),
     histories(Bug::UnmergedEndUnnoticed, "A LOSS IS NOT REPORTED"),
     histories(Bug::OnlyNewestEnd, "A KEY IS LOST"),

@@ -19,6 +19,7 @@ fn no_return_to_older_state_loses_a_key_or_undoes_a_revocation() {
     }
     let happened = [sum.old_copies, sum.rotated, sum.principals_disabled, sum.decrypted_elsewhere];
     assert!(happened.iter().all(|count| *count > SEEDS), "{sum:?}");
+    assert!(sum.objects > SEEDS && sum.objects_opened > SEEDS, "{sum:?}");
     assert_eq!(run(7, &options), run(7, &options));
 }
 
@@ -32,6 +33,7 @@ fn every_ciphertext_decrypts_after_a_restore_from_a_continuous_backup() {
         sum.add(&outcome.counters);
     }
     assert!(sum.rotated > SEEDS && sum.decrypted_elsewhere > SEEDS, "{sum:?}");
+    assert!(sum.objects > SEEDS && sum.objects_opened > SEEDS, "{sum:?}");
     assert_eq!(run(7, &options), run(7, &options));
 }
 
@@ -51,5 +53,6 @@ fn a_store_keeps_the_keys_and_revocations_of_all_its_histories() {
     }
     let happened = [sum.old_copies, sum.rotated, sum.principals_disabled, sum.decrypted_elsewhere];
     assert!(happened.iter().all(|count| *count > SEEDS / 2), "{sum:?}");
+    assert!(sum.objects > SEEDS && sum.objects_opened > SEEDS, "{sum:?}");
     assert_eq!(run(7, &options), run(7, &options));
 }

@@ -281,7 +281,7 @@ impl Operator {
         format!("{} calls {action} for visitor {number}: {done:?}", self.regions.name(home))
     }
 
-    /// Uses every key and every visitor in every Region.
+    /// Uses every key, every visitor and every object in every Region.
     pub(super) async fn look_around(&mut self) -> Result<(), String> {
         for at in 0..REGIONS {
             for key in self.oracle.keys.clone() {
@@ -290,6 +290,7 @@ impl Operator {
             for number in 0..self.oracle.visitors.len() {
                 self.send_visitor(at, number).await?;
             }
+            self.look_at_objects(at).await?;
         }
         Ok(())
     }

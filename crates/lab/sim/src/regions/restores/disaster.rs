@@ -8,9 +8,10 @@ use std::sync::Arc;
 
 use futures_util::future::{Either, join_all, select};
 use keyward_api::{
-    CreateKeyRequest, ListKeysRequest, ReplicateKeyRequest, Response, RotateKeyOnDemandRequest,
+    CreateKeyRequest, ListKeysRequest, ListObjectsRequest, ReplicateKeyRequest, Response,
+    RotateKeyOnDemandRequest,
 };
-use keyward_hsm::{CanonicalContext, Hsm, ParsedCiphertext, SealedToken};
+use keyward_hsm::{CanonicalContext, Hsm, ParsedCiphertext, SealedToken, StoredObject};
 use keyward_model::KeyId;
 use keyward_state::{MemStore, RestorePlan, State, Store, Table, preview_restore};
 use parking_lot::Mutex;
@@ -18,6 +19,7 @@ use parking_lot::Mutex;
 use super::TIMEOUT;
 use super::backup_job::Job;
 use super::backup_store::BackupStore;
+use super::objects::Object;
 use crate::cluster::{CrashKind, operator};
 use crate::faults::FaultSchedule;
 use crate::regions::callers::MultiRegionChange;
@@ -39,6 +41,8 @@ struct Disaster {
     store: Arc<Mutex<BackupStore>>,
     /// One ciphertext of each material that callers have received.
     samples: Mutex<BTreeMap<String, MultiRegionSample>>,
+    /// The objects whose ids callers have received.
+    objects: Mutex<BTreeSet<Object>>,
 }
 
 /// Runs one seed.
@@ -47,8 +51,8 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     let (plan, world) = (RegionsPlan::calm(seed, [NODES, 1, 1]), World::new(seed, 0));
     let regions =
         Regions::new(seed, &plan, &world, FaultSchedule::without(options.without.clone()));
-    let (store, samples) = Default::default();
-    let disaster = Disaster { seed, regions: Arc::clone(&regions), store, samples };
+    let (store, samples, objects) = Default::default();
+    let disaster = Disaster { seed, regions: Arc::clone(&regions), store, samples, objects };
     regions.run_within(options.limits(), async move {
         if let Err(why) = disaster.play().await {
             disaster.regions.add_violation(why);
@@ -118,7 +122,7 @@ impl Disaster {
             let keys: Vec<KeyId> = listed.keys.iter().flat_map(|key| key.key_id.parse()).collect();
             let used: BTreeSet<_> = self.samples.lock().values().map(|sample| sample.key).collect();
             let unused: Vec<_> = keys.iter().copied().filter(|key| !used.contains(key)).collect();
-            match (rng.below(12), (!keys.is_empty()).then(|| rng.pick(&keys))) {
+            match (rng.below(15), (!keys.is_empty()).then(|| rng.pick(&keys))) {
                 (0 | 1, _) | (_, None) => {
                     drop(regions.succeeds(LOST, CreateKeyRequest::default()).await)
                 }
@@ -138,6 +142,7 @@ impl Disaster {
                         .await,
                 ),
                 (6..=8, _) if !unused.is_empty() => self.encrypt(rng.pick(&unused)).await,
+                (12.., Some(key)) => self.find_objects(key, rng.permille(700)).await,
                 (_, Some(key)) => self.encrypt(key).await,
             }
         }
@@ -152,21 +157,40 @@ impl Disaster {
             .await
     }
 
+    /// Creates an object where the key has its primary, or lists those that the Region has.
+    async fn find_objects(&self, key: KeyId, creates: bool) {
+        if creates {
+            let at = if key.is_multi_region() { OTHER } else { LOST };
+            let created = self.regions.create_object(at, key).await;
+            return self.objects.lock().extend(created.filter(|_| at == LOST));
+        }
+        let request =
+            ListObjectsRequest { key_id: key.to_string(), ids_only: true, ..Default::default() };
+        if let Some(Response::ListObjects(listed)) = &self.regions.succeeds(LOST, request).await {
+            self.objects
+                .lock()
+                .extend(listed.object_ids.iter().map(|id| Object { key, id: id.clone() }));
+        }
+    }
+
     async fn encrypt(&self, key: KeyId) {
         let sample = self.regions.sample(LOST, key).await;
         self.samples.lock().extend(sample);
     }
 
-    /// Checks that every ciphertext decrypts, in an HSM that has none of the Region's roots.
+    /// Checks that every ciphertext decrypts and every object opens, in an HSM that has none of the Region's roots.
     fn check_restore(&self) -> Result<(), String> {
         let (hsm, rows, state) =
             self.restore().map_err(|why| format!("THE BACKUP DOES NOT RESTORE: {why}"))?;
+        let unseal = |key: KeyId, id| {
+            let id = state.key(&key)?.material(&id)?.id;
+            let token = SealedToken::from_bytes(rows.get(Table::Tokens, id.bytes()).ok()??);
+            hsm.unseal(key, id, &token).ok()
+        };
         for (material, sample) in &*self.samples.lock() {
             let decrypt = || {
                 let blob = ParsedCiphertext::parse(&sample.blob).ok()?;
-                let id = state.key(&sample.key)?.material(&blob.material_id())?.id;
-                let token = SealedToken::from_bytes(rows.get(Table::Tokens, id.bytes()).ok()??);
-                let key = hsm.unseal(sample.key, id, &token).ok()?;
+                let key = unseal(sample.key, blob.material_id())?;
                 Some(
                     hsm.decrypt(&key, &blob, &CanonicalContext::new([]).ok()?)
                         .ok()?
@@ -180,6 +204,17 @@ impl Disaster {
                 ));
             }
             self.regions.model.lock().counters.decrypted_elsewhere += 1;
+        }
+        for object in &*self.objects.lock() {
+            let open = || {
+                let content = &state.object(object.key, &object.id)?.content;
+                let key = unseal(object.key, content.material_id()?)?;
+                hsm.open_object(StoredObject { key: &key, id: &object.id, content }).ok()
+            };
+            if open().map(|it| it.into_unprotected()) != Some(object.content()) {
+                return Err(format!("RETURNED BEFORE IT WAS STORED: {object:?}"));
+            }
+            self.regions.model.lock().counters.objects_opened += 1;
         }
         Ok(())
     }

@@ -17,6 +17,7 @@ use parking_lot::Mutex;
 use super::backup_job::Job;
 use super::backup_store::BackupStore;
 use super::callers::visitor;
+use super::objects::SeenObjects;
 use super::returns::{SERVES_WITHIN, WRITTEN_WITHIN, recover, restore_into, source_of};
 use crate::cluster::{Cluster, CrashKind, DiskCopy};
 use crate::faults::{FaultKind, FaultSchedule};
@@ -45,6 +46,8 @@ struct Operator {
     visitors: usize,
     /// The visitors whose disabling is in the store. Nobody enables one.
     revoked: BTreeSet<usize>,
+    /// The objects that callers have received, and those whose revocation is in the store.
+    objects: SeenObjects,
     /// The runs of the jobs before the Region's last return.
     runs_before: u64,
 }
@@ -65,6 +68,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
         samples: BTreeMap::new(),
         visitors: 0,
         revoked: BTreeSet::new(),
+        objects: SeenObjects::default(),
         runs_before: 0,
     };
     regions.run_within(options.limits(), async move {
@@ -95,7 +99,10 @@ impl Operator {
             self.rng = SimRng::new(seed, RngStream::Fault(number));
             let kind = FaultKind::Numbered(number);
             if !self.regions.schedule.excludes(kind) {
-                let what = self.step(number).await?;
+                let mut what = self.step(number).await?;
+                if !self.samples.is_empty() && self.rng.permille(250) {
+                    what = format!("{what}; {}", self.change_object().await?);
+                }
                 self.regions.record_fault(kind, what);
                 self.times.push(self.cluster.wall_clocks.now_ms(0));
             }
@@ -186,6 +193,24 @@ impl Operator {
         format!("new material is used: {key:?}")
     }
 
+    /// Creates an object, or revokes one.
+    async fn change_object(&mut self) -> Result<String, String> {
+        let known = self.objects.created.difference(&self.objects.revoked).next().cloned();
+        let known = known.filter(|_| self.rng.permille(400));
+        let keys: Vec<KeyId> = self.samples.values().map(|sample| sample.key).collect();
+        let key = known.as_ref().map_or_else(|| self.rng.pick(&keys), |it| it.key);
+        let Some(object) = known else {
+            let created = self.regions.create_object(0, key).await;
+            self.objects.created.extend(created.clone());
+            return Ok(format!("{created:?} is created"));
+        };
+        if self.regions.revoke_object(0, &object).await {
+            self.until_stored().await?;
+            self.objects.revoked.insert(object.clone());
+        }
+        Ok(format!("a client revokes {object:?}"))
+    }
+
     async fn revoke(&mut self) -> Result<String, String> {
         let number = self.rng.index(self.visitors + 1);
         let is_done = self.regions.set_visitor_disabled(0, number, true).await;
@@ -269,7 +294,7 @@ impl Operator {
         Ok(format!("the Region starts from image {image}, with a recovery: {is_recovery}"))
     }
 
-    /// Describes a key material or a revocation that the Region lacks.
+    /// Describes a key material, an object or a revocation that the Region lacks.
     async fn first_loss(&self) -> Option<String> {
         let state = self.state().ok()?;
         for (material, sample) in &self.samples {
@@ -283,7 +308,13 @@ impl Operator {
                 return Some(format!("A DISABLED CALLER IS ADMITTED: visitor {number}"));
             }
         }
-        None
+        self.objects.created.iter().find_map(|object| match state.object(object.key, &object.id) {
+            None => Some(format!("AN OBJECT IS LOST: {object:?}")),
+            Some(it) if it.compromised.is_none() && self.objects.revoked.contains(object) => {
+                Some(format!("A REVOCATION IS UNDONE: {object:?}"))
+            }
+            Some(_) => None,
+        })
     }
 
     /// Restores the newest state, or that of a time, and checks all that callers may rely on.
@@ -317,6 +348,12 @@ impl Operator {
                 return Err(format!("A CIPHERTEXT DOES NOT DECRYPT at the end: of {}", sample.key));
             }
             self.regions.model.lock().counters.decrypted_elsewhere += 1;
+        }
+        for object in self.objects.created.iter().filter(|_| step == STEPS) {
+            if !self.regions.opens_object(0, object).await {
+                return Err(format!("AN OBJECT IS LOST: {object:?} does not open at the end"));
+            }
+            self.regions.model.lock().counters.objects_opened += 1;
         }
         Ok(format!("the store is restored to {at_ms:?}, and {} ends are merged", sources.len()))
     }

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use keyward_model::KeyId;
 
 use super::REGIONS;
+use super::objects::{Object, SeenObjects};
 use crate::regions::MultiRegionSample;
 
 /// What callers have seen in one Region. An image of its disks keeps a copy.
@@ -20,6 +21,7 @@ pub(super) struct Seen {
     pub disabled: BTreeSet<usize>,
     /// The barred visitors that it has denied.
     pub denied: BTreeSet<usize>,
+    pub objects: SeenObjects,
 }
 
 impl Seen {
@@ -36,6 +38,7 @@ impl Seen {
         self.retired.extend(source.retired);
         self.disabled.extend(&source.disabled & &self.admitted);
         self.denied.extend(&source.denied & &self.admitted);
+        self.objects.merge(source.objects);
         self.current.clear();
     }
 }
@@ -54,6 +57,9 @@ pub(super) struct Oracle {
     pub unwanted: BTreeSet<KeyId>,
     /// Keys that were unwanted when a waiting period passed, and so were deleted on purpose.
     pub given_up: BTreeSet<KeyId>,
+    pub objects: Vec<Object>,
+    /// Those that a client has tried to destroy.
+    pub destroyed: BTreeSet<Object>,
     pub seen: [Seen; REGIONS],
 }
 
