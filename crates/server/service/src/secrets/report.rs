@@ -105,6 +105,14 @@ fn exposed(state: &State, facts: &RegionFacts, row: &SecretReplacement) -> Vec<E
         owner: "every client".to_owned(),
         action: "install the CA file with this fingerprint".to_owned(),
     });
+    let port =
+        state.port_certificate().filter(|it| it.made_under != fingerprint(&facts.ca_certificate));
+    let port = port.map(|it| ExposedSecret {
+        kind: "KmipCertificate",
+        id: hex::encode(fingerprint(&it.certificate)),
+        owner: "every KMIP client".to_owned(),
+        action: "run `keyward kmip certificate replace`".to_owned(),
+    });
     let access_keys = row.exposed_access_keys(state).map(|key| ExposedSecret {
         kind: "AccessKey",
         id: key.id.clone(),
@@ -136,7 +144,7 @@ fn exposed(state: &State, facts: &RegionFacts, row: &SecretReplacement) -> Vec<E
         let id = key_arn(&facts.region, key.account, key.id);
         ExposedSecret { kind: "KmsKey", id, owner: key.account.to_string(), action }
     });
-    ca_file.into_iter().chain(access_keys).chain(stores).chain(keys).collect()
+    ca_file.into_iter().chain(port).chain(access_keys).chain(stores).chain(keys).collect()
 }
 
 impl<E: NodeEnv> Secrets<E> {

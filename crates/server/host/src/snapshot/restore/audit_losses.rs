@@ -17,17 +17,19 @@ const NEW_MATERIAL: [&str; 3] = ["RotateKey", "RotateKeyOnDemand", "ImportKeyMat
 const OUT_OF_USE: [&str; 3] = ["DeleteKey", "DisableKey", "ScheduleKeyDeletion"];
 
 /// The events of KMS and of operators that can take access away.
-const RESTRICTIONS: [&str; 24] = [
+const RESTRICTIONS: [&str; 26] = [
     "DeleteAccessKey",
     "DeleteAlias",
     "DeleteImportedKeyMaterial",
     "DeleteKey",
+    "DestroyObject",
     "DisableKey",
     "DisablePrincipal",
     "ForgetRegion",
     "PutKeyPolicy",
     "RemoveAuthority",
     "RemoveHsm",
+    "RemoveKmipClient",
     "RemoveNode",
     "RetireNode",
     "RemoveRecoveryKey",
@@ -93,6 +95,8 @@ pub struct AuditLosses {
     pub keys: BTreeSet<KeyId>,
     /// Keys that got material which the restored Region lacks, with the time of the last one.
     pub materials: BTreeMap<KeyId, i64>,
+    /// Objects that were created or brought back, and that the restored Region lacks or would purge.
+    pub objects: BTreeSet<(KeyId, String)>,
     /// Changes that may have taken access away, by event and subject, with the time of the last one.
     pub restrictions: BTreeMap<(String, String), i64>,
     /// The grants that these changes have ended.
@@ -217,6 +221,16 @@ impl AuditLosses {
         let arn = record["resources"][0]["ARN"].as_str().and_then(|it| it.rsplit_once(":key/"));
         let key: Option<KeyId> = arn.and_then(|(_, id)| id.parse().ok());
         let exists = key.is_some_and(|key| restored.key(&key).is_some());
+        let object = record["requestParameters"]["objectId"].as_str();
+        if let Some((key, id)) = key.filter(|_| exists).zip(object) {
+            let is_missing = match restored.object(key, id) {
+                None => name == "CreateObject" && may_be_lost,
+                Some(object) => name == "RestoreObject" && is_lost && object.is_destroyed(),
+            };
+            self.objects.extend(
+                is_missing.then(|| (key, format!("{:.300}", id.escape_debug().to_string()))),
+            );
+        }
         match key {
             Some(key) if name == "CreateKey" && may_be_lost && !exists => {
                 self.keys.extend(restored.tombstone(&key).is_none().then_some(key));
@@ -240,12 +254,22 @@ impl AuditLosses {
         // A new IAM entity restricts nobody, but a new version of a policy can.
         let is_iam_change = record["eventSource"] == "iam.amazonaws.com"
             && (!name.starts_with("Create") || name == "CreatePolicyVersion");
-        if is_lost && (exists || key.is_none()) && (is_iam_change || RESTRICTIONS.contains(&name)) {
+        let is_revocation = name == "UpdateObject"
+            && matches!(
+                record["requestParameters"]["state"].as_str(),
+                Some("Deactivated" | "Compromised")
+            );
+        if is_lost
+            && (exists || key.is_none())
+            && (is_iam_change || is_revocation || RESTRICTIONS.contains(&name))
+        {
             let parameters = || format!("{:.200}", record["requestParameters"].to_string());
             let mut subject = key.map_or_else(parameters, |key| key.to_string());
             let grant = grant_of(record).filter(|_| key.is_some());
             self.revoked_grants.extend(key.zip(grant));
             subject.extend(grant.map(|id| format!(" {}", hex::encode(id))));
+            subject
+                .extend(object.map(|id| format!(" object {:.300}", id.escape_debug().to_string())));
             let name = name.escape_debug().to_string();
             let last = self.restrictions.entry((name, subject)).or_insert(time);
             *last = time.max(*last);

@@ -174,7 +174,13 @@ impl Plan {
             .keys()
             .chain(of_materials)
             .chain(merged.lost_objects.keys().map(|(key, _)| key));
-        in_sources.chain(&audit.keys).chain(audit.materials.keys()).copied().collect()
+        let of_objects = audit.objects.iter().map(|(key, _)| key);
+        in_sources
+            .chain(&audit.keys)
+            .chain(audit.materials.keys())
+            .chain(of_objects)
+            .copied()
+            .collect()
     }
 }
 
@@ -241,7 +247,7 @@ fn timers_failure(region: Timers, configured: TimerProfile) -> Failure {
         None => Failure::new(
             "the snapshot's Region uses timers that this version of keyward does not know",
         )
-        .next("restore it with the version that `keyward snapshot inspect` shows"),
+        .next("restore it with the version that `keyward snapshot show` shows"),
     }
 }
 

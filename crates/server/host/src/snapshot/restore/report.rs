@@ -204,7 +204,10 @@ impl Report<'_> {
         let merged = &ended.merged;
         let keys: BTreeSet<&KeyId> = merged.lost_keys.keys().chain(&audit.keys).collect();
         let known = merged.lost_materials.keys().map(|(key, it)| format!("{key} {it}"));
-        let objects = merged.lost_objects.keys().map(|(key, id)| format!("{key} object {id}"));
+        let objects = merged.lost_objects.keys().map(|(key, id)| (key, &**id));
+        let objects: BTreeSet<_> =
+            objects.chain(audit.objects.iter().map(|(key, id)| (key, &**id))).collect();
+        let objects = objects.into_iter().map(|(key, id)| format!("{key} object {id}"));
         let recorded = audit.materials.iter();
         let recorded = recorded.map(|(key, at)| format!("{key} (added {})", format_time(*at)));
         let mut undone: Vec<_> = audit.restrictions.iter().collect();

@@ -85,9 +85,9 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
         )
     }));
     let is_only_recorded = plan.audit.keys.iter().any(|key| !merged.lost_keys.contains_key(key));
-    if is_only_recorded || !plan.audit.materials.is_empty() {
+    if is_only_recorded || !plan.audit.materials.is_empty() || !plan.audit.objects.is_empty() {
         warnings.push(
-            "KEYS ARE LOST: the audit records show keys or material that no source has. They are \
+            "KEYS ARE LOST: the audit records show keys, material or objects that no source has. They are \
              listed in KeysLost and KeyMaterialsLost, and what they encrypted cannot be decrypted. \
              If you find a later snapshot or the data directory of a node, pass it as --merge. \
              Multi-Region keys return from their replicas, if they have any."
