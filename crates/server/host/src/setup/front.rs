@@ -13,6 +13,7 @@ use super::plan::{Access, PUBLIC, Plan, is_stamped, stamped};
 use super::{job, settings, systemd};
 
 const BALANCER: &str = include_str!("../../../../../deploy/haproxy/pass-through.cfg");
+const KMIP_BALANCER: &str = include_str!("../../../../../deploy/haproxy/kmip.cfg");
 const ALERTS: &str = include_str!("../../../../../deploy/prometheus/alerts.yml");
 const HAPROXY_FILE: &str = "/etc/haproxy/haproxy.cfg";
 const PROMETHEUS_FILE: &str = "/etc/prometheus/prometheus.yml";
@@ -44,6 +45,7 @@ fn balancer_sections(front: IpAddr, nodes: &[IpAddr], config: &Config) -> String
     let port = |sample: &str| match sample {
         "7100" => config.node.listen.port(),
         "7200" => config.observe.listen.map_or(0, |it| it.port()),
+        "5696" => config.kmip.listen.map_or(0, |it| it.port()),
         "7443" => config.aws.listen.map_or(0, |it| it.port()),
         _ => 443,
     };
@@ -55,12 +57,13 @@ fn balancer_sections(front: IpAddr, nodes: &[IpAddr], config: &Config) -> String
             after.get(4..).unwrap_or("")
         ))
     };
-    let mut text = String::new();
-    for line in BALANCER.lines().skip_while(|line| !line.starts_with("defaults")) {
+    let (mut text, check) = (String::new(), format!(" port {}", port("7200")));
+    let samples = [BALANCER].into_iter().chain(config.kmip.listen.map(|_| KMIP_BALANCER));
+    for line in samples.flat_map(|it| it.lines().skip_while(|line| !line.starts_with("defaults"))) {
         if line.contains("10.0.0.11:") {
             for (number, node) in (1..).zip(nodes) {
                 text.extend(with_address(
-                    &line.replace("-1", &format!("-{number}")),
+                    &line.replace("-1", &format!("-{number}")).replace(" port 7200", &check),
                     "10.0.0.11:",
                     *node,
                 ));
@@ -82,12 +85,14 @@ fn balancer(plan: &mut Plan, description: &Description, config: &Config) -> Resu
         return Ok(());
     }
     plan.require("haproxy", "haproxy")?;
-    if [before, after]
-        .iter()
-        .any(|rest| rest.lines().any(|line| line.trim() == "listen keyward-aws"))
-    {
+    if [before, after].iter().any(|rest| {
+        rest.lines().any(|line| {
+            line.trim() == "listen keyward-aws"
+                || config.kmip.listen.is_some() && line.trim() == "listen keyward-kmip"
+        })
+    }) {
         return Err(Failure::new(format!("{HAPROXY_FILE} has sections for Keyward that no kit has written"))
-            .next("delete the lines of pass-through.cfg there, and install the kit again. HAProxy serves meanwhile"));
+            .next("delete the lines of pass-through.cfg and kmip.cfg there, and install the kit again. HAProxy serves meanwhile"));
     }
     let is_foreign = parts.is_some() && !is_stamped(block);
     if is_foreign {
