@@ -14,14 +14,14 @@ use super::regions;
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The result in one Region.
-struct RegionReport {
-    region: String,
-    done: bool,
-    result: String,
+pub struct RegionReport {
+    pub region: String,
+    pub done: bool,
+    pub result: String,
 }
 
 /// Prints the reports. Fails if a Region has not applied the change.
-fn print_reports(format: Format, reports: &[RegionReport], next: &str) -> Result<(), Failure> {
+pub fn print_reports(format: Format, reports: &[RegionReport], next: &str) -> Result<(), Failure> {
     let rows: Vec<_> = reports
         .iter()
         .map(|report| row![Region = report.region, Done = report.done, Report = report.result])
@@ -78,7 +78,7 @@ pub async fn set_key_enabled(
 }
 
 /// Returns a client for another Region, from what this Region knows about it.
-fn region_client(config: &ClientConfig, replica: &v1::KeyReplica) -> Result<Client, String> {
+pub fn region_client(config: &ClientConfig, replica: &v1::KeyReplica) -> Result<Client, String> {
     let config = ClientConfig {
         endpoints: replica.endpoints.clone(),
         authority: pem::encode("CERTIFICATE", &replica.ca_certificate).as_bytes().to_vec(),
@@ -87,7 +87,7 @@ fn region_client(config: &ClientConfig, replica: &v1::KeyReplica) -> Result<Clie
     Client::new(&config).map_err(|e| e.to_string())
 }
 
-async fn set_enabled(client: &Client, arn: &str, enabled: bool) -> Result<(), String> {
+pub async fn set_enabled(client: &Client, arn: &str, enabled: bool) -> Result<(), String> {
     let key_id = region_independent_key_id(arn).to_owned();
     // The request is idempotent, so it may be sent again.
     let done = match enabled {

@@ -8,6 +8,7 @@ use crate::certificates::CertificateCommand;
 use crate::faults::FaultRuleCommand;
 use crate::kmip::KmipCommand;
 use crate::kubernetes_plugin::KubernetesPluginArgs;
+use crate::tang::TangCommand;
 use crate::*;
 
 /// A command that only calls a Region.
@@ -16,33 +17,36 @@ pub enum Command {
     /// Create, manage and use keys
     #[command(subcommand)]
     Key(KeyCommand),
-    /// Create and manage aliases
+    /// Give keys names, such as alias/app
     #[command(subcommand)]
     Alias(AliasCommand),
-    /// Manage custom key stores, whose keys stay in an HSM or an external key manager
+    /// Keep an account's keys in an HSM or an external key manager. An operator first offers the HSM with `hsm`
     #[command(subcommand)]
     KeyStore(KeyStoreCommand),
-    /// Encrypt and decrypt files of any size (message format of the AWS Encryption SDK)
+    /// Encrypt and decrypt files of any size, in the format of the AWS Encryption SDK
     #[command(subcommand)]
     File(FileCommand),
     /// Let principals use a key, without a change of any policy
     #[command(subcommand)]
     Grant(GrantCommand),
-    /// Serve keys to storage systems and databases: their clients and their objects
+    /// Serve keys to storage systems and databases
     #[command(subcommand)]
     Kmip(KmipCommand),
+    /// Unlock LUKS volumes at boot, until you block them
+    #[command(subcommand)]
+    Tang(TangCommand),
     #[command(flatten)]
     Access(AccessCommand),
-    /// Manage principals and their certificates (operators only, except for search)
+    /// Issue and revoke certificates, and disable callers (for operators, except `search`)
     #[command(subcommand)]
     Principal(PrincipalCommand),
-    /// Manage access keys, with which principals use the AWS CLI and the AWS SDKs (operators only)
+    /// Create credentials for the AWS CLI and the AWS SDKs (operators only)
     #[command(subcommand)]
     AccessKey(AccessKeyCommand),
-    /// Renew your own certificates
+    /// Renew your own certificate. `principal` issues those of others
     #[command(subcommand)]
     Certificate(CertificateCommand),
-    /// Manage outside authorities, which certify principals (operators only)
+    /// Trust an outside CA to certify principals. `cluster ca` has the Region's own CA (operators only)
     #[command(subcommand)]
     Authority(AuthorityCommand),
     /// Limit the calls of accounts, principals and key stores (operators only)
@@ -51,17 +55,17 @@ pub enum Command {
     /// Link Regions, fail over, and reconcile lost changes (operators only)
     #[command(subcommand)]
     Region(RegionCommand),
-    /// Offer HSMs to accounts for custom key stores, and watch all stores (operators only)
+    /// Offer HSMs to accounts for their `key-store`. For a node's own key in an HSM, use `root` (operators only)
     #[command(subcommand)]
     Hsm(HsmCommand),
-    /// Replace the secrets that a stolen disk or an old snapshot opens (operators only)
+    /// Replace the Region's own keys and its CA, after a disk or a backup was stolen (operators only)
     #[command(subcommand)]
     Secrets(SecretsCommand),
     /// Check a Region for what will hurt later (operators only)
     Diagnose(DiagnoseArgs),
     /// Encrypt the secrets of a Kubernetes cluster: serve KMS v2 to its API server
     KubernetesPlugin(Box<KubernetesPluginArgs>),
-    /// Make calls fail on purpose, to test applications (operators only)
+    /// Make calls fail on purpose (operators only). To stop nodes or links, use `dev fault`
     #[command(subcommand)]
     Fault(FaultRuleCommand),
     /// Measure a deployment under load
@@ -86,6 +90,7 @@ impl Command {
             Self::Quota(_) => "keyward quota list",
             Self::Region(_) => "keyward region status, keyward region report",
             Self::Fault(_) => "keyward fault list, keyward key list",
+            Self::Tang(_) => "keyward tang list",
             Self::Hsm(_) => "keyward hsm list",
             Self::Kmip(_) => {
                 "keyward key list, keyward kmip list --key-id KEY, keyward kmip client list --key-id KEY"
@@ -128,6 +133,7 @@ impl Command {
             Self::File(command) => file::file(connect, format, command).await,
             Self::Grant(command) => command.run(&connect.client()?, format).await,
             Self::Kmip(command) => Box::pin(command.run(connect)).await,
+            Self::Tang(command) => Box::pin(command.run(connect)).await,
             Self::Access(command) => command.run(connect).await,
             Self::Principal(command) => principals::principal(connect, format, command).await,
             Self::AccessKey(command) => {

@@ -4,7 +4,7 @@ mod aliases;
 pub(crate) mod by_alias;
 mod encryption;
 mod grants;
-mod import;
+pub(crate) mod import;
 pub(crate) mod input;
 mod policy;
 mod shared_secrets;
@@ -134,6 +134,7 @@ pub enum KeyCommand {
     /// Find keys by alias, description, tag, state and last use
     Search(KeySearchArgs),
     /// Show the properties of a key
+    #[command(name = "show", alias = "describe")]
     Describe {
         /// Id, ARN or alias of the key
         key_id: String,

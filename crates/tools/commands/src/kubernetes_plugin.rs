@@ -1,22 +1,17 @@
-//! `keyward kubernetes-plugin`: reads the options, and keeps the plugin's credentials valid.
+//! `keyward kubernetes-plugin`.
 
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use clap::Args;
 use clap::builder::BoolishValueParser;
-use keyward_client::{Client, ClientConfig};
-use keyward_env::{Env, RealEnv};
-use keyward_kubernetes::{AwsData, AwsKey, Regions, Settings};
+use keyward_kubernetes::{AwsData, AwsKey, Settings};
 use keyward_model::KeyId;
-use keyward_terminal::output::Format;
-use keyward_terminal::{ConnectArgs, Failure, LogFormat};
+use keyward_relay::Regions;
+use keyward_terminal::{ConnectArgs, Failure};
 
-use crate::certificates::{
-    current_authority, follow_authority, keep_credentials_valid, lifetime_ms,
-};
+use crate::upkeep::{Upkeep, start_log, watch_credentials};
 
 /// The options of `keyward kubernetes-plugin`.
 #[derive(Args)]
@@ -104,11 +99,7 @@ pub async fn run(connect: &ConnectArgs, args: KubernetesPluginArgs) -> Result<()
     }
     let configs: Vec<_> = connections.iter().map(ConnectArgs::config).collect::<Result<_, _>>()?;
     let regions = Arc::new(Regions::new(&configs)?);
-    let log_format = match connect.output {
-        Format::Json => LogFormat::Json,
-        Format::Table => LogFormat::Text,
-    };
-    keyward_terminal::start_log("info", log_format);
+    start_log(connect);
     let context = args.aws_encryption_context.into_iter().collect();
     let settings = Settings {
         key: args.key_id,
@@ -130,70 +121,5 @@ pub async fn run(connect: &ConnectArgs, args: KubernetesPluginArgs) -> Result<()
         biased;
         result = keyward_kubernetes::serve(settings, Arc::clone(&regions), stop) => result,
         _ = futures_util::future::join_all(watches) => unreachable!("the watches never end"),
-    }
-}
-
-/// The files of a Region that the plugin writes.
-#[derive(Clone, Copy, PartialEq)]
-enum Upkeep {
-    Nothing,
-    /// The certificate is that of an earlier Region, which renews it.
-    Authority,
-    AuthorityAndCertificate,
-}
-
-/// Renews a Region's certificate, and hands the plugin its files whenever they have changed.
-async fn watch_credentials(
-    regions: &Regions,
-    region: usize,
-    mut connect: ConnectArgs,
-    mut used: ClientConfig,
-    upkeep: Upkeep,
-) {
-    loop {
-        if upkeep != Upkeep::Nothing {
-            let renew = async {
-                let authority = current_authority(&Client::new(&connect.config()?)?).await?;
-                match (upkeep, &connect.ca) {
-                    (Upkeep::Authority, Some(ca)) => {
-                        follow_authority(ca, &authority).map(|()| false)
-                    }
-                    _ => keep_credentials_valid(&connect, &authority).await,
-                }
-            };
-            match renew.await {
-                Ok(false) => {}
-                Ok(true) => tracing::info!(fallback = region, "renewed the certificate"),
-                Err(failure) => {
-                    // The usual hints name the options of the first Region.
-                    let cause = match region > 0 && failure.code().is_none() {
-                        true => failure.next("check the values of this --fallback").to_string(),
-                        false => failure.to_string(),
-                    };
-                    tracing::warn!(fallback = region, cause, "cannot keep the credentials valid");
-                    // The client does not pass over a node that times out.
-                    connect.endpoint.rotate_left(1);
-                }
-            }
-        }
-        let reload = connect.config().and_then(|read| {
-            let read = ClientConfig { endpoints: used.endpoints.clone(), ..read };
-            if (&read.authority, &read.certificate, &read.private_key)
-                != (&used.authority, &used.certificate, &used.private_key)
-            {
-                regions.replace(region, &read)?;
-                tracing::info!(fallback = region, "using new credentials");
-                used = read;
-            }
-            Ok(())
-        });
-        if let Err(failure) = reload {
-            let cause = failure.to_string();
-            tracing::warn!(fallback = region, cause, "keeping the former credentials");
-        }
-        // A renewal is due in the last third of the lifetime, so it gets several attempts.
-        let lifetime = crate::certificates::validity_of(&used.certificate).map_or(0, lifetime_ms);
-        let pause = (lifetime / 20).clamp(1000, 60_000);
-        RealEnv.sleep(Duration::from_millis(pause.unsigned_abs())).await;
     }
 }

@@ -10,7 +10,7 @@
 //! * `keys.rs` and `keys/`: keys, aliases, grants, key stores, and the commands that use keys.
 //! * `access.rs` and `access/`: users, groups, roles, policies and approvals.
 //! * `checks.rs`: the list of checks, by which `cluster_health.rs` and `diagnose.rs` judge a Region.
-//! * `all_regions.rs`: changes that a command makes in every Region.
+//! * `all_regions.rs`: changes that a command makes in every Region. `upkeep.rs`: what the servers among the commands share.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
 #![allow(missing_docs, reason = "the help texts document the options")]
@@ -54,8 +54,10 @@ pub mod roots;
 mod save;
 mod secrets;
 pub mod snapshot_save;
+mod tang;
 mod trust_findings;
 pub mod upgrade;
+mod upkeep;
 pub mod usage;
 
 pub use access::{AccessCommand, Request};

@@ -7,7 +7,7 @@
 //! # Files
 //! * `plugin.rs`: Status, Encrypt and Decrypt. `aws.rs`: what AWS's plugin has written.
 //! * `key_id.rs`: the format of a `key_id`. `history.rs`: when it changes, and the state file.
-//! * `regions.rs`: calls to Keyward, with failover between nodes and Regions. `fallbacks.rs`: their tests.
+//! * `fallbacks.rs`: the tests of further Regions. The crate `relay` calls them.
 //! * `server.rs`: gRPC and its limits. `socket.rs`: the socket file. `lock.rs`: one plugin per file.
 //! * `observe.rs`: health checks and metrics. `resets.rs`: the warning about malformed calls.
 
@@ -21,13 +21,11 @@ mod key_id;
 mod lock;
 mod observe;
 mod plugin;
-mod regions;
 mod resets;
 mod server;
 mod socket;
 
 pub use aws::{AwsData, AwsKey};
-pub use regions::Regions;
 pub use server::{Settings, serve};
 
 /// The messages, the client and the server of Kubernetes' contract.

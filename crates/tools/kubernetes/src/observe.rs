@@ -1,24 +1,13 @@
-//! `/livez`, `/readyz` and `/metrics`.
+//! The plugin's readiness and metrics.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
-use http::{Response, StatusCode};
-use hyper::service::service_fn;
-use hyper_util::rt::TokioIo;
-use keyward_env::{Env, RealEnv};
-use keyward_listener::Listener;
+use keyward_relay::Observed;
 use parking_lot::Mutex;
-use tokio::sync::Semaphore;
 use tonic::Code;
 
 use crate::plugin::Plugin;
-
-const CONNECTIONS_MAX: usize = 64;
-/// A connection has one request, and this much time for it.
-const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The plugin's metrics.
 #[derive(Default)]
@@ -68,39 +57,13 @@ impl Counters {
     }
 }
 
-async fn respond(plugin: &Plugin, path: &str) -> (StatusCode, String) {
-    match path {
-        // A restart cannot repair Keyward, so liveness does not depend on it.
-        "/livez" => (StatusCode::OK, "ok\n".to_owned()),
-        "/readyz" => match plugin.health().await {
-            Ok(_) => (StatusCode::OK, "ok\n".to_owned()),
-            // The cause names keys and principals, so only the log has it.
-            Err(status) => (StatusCode::SERVICE_UNAVAILABLE, format!("{:?}\n", status.code())),
-        },
-        "/metrics" => (StatusCode::OK, plugin.counters.render()),
-        _ => (StatusCode::NOT_FOUND, "there are /livez, /readyz and /metrics\n".to_owned()),
+impl Observed for Plugin {
+    async fn readiness(&self) -> Result<(), String> {
+        // The cause names keys and principals, so only the log has it.
+        self.health().await.map(drop).map_err(|status| format!("{:?}", status.code()))
     }
-}
 
-/// Serves until the process ends.
-pub async fn serve(listener: Listener, plugin: Arc<Plugin>) {
-    let slots = Arc::new(Semaphore::new(CONNECTIONS_MAX));
-    let open = listener.accept(std::future::pending(), move |socket, _, _| {
-        let (slot, plugin) = (Arc::clone(&slots).try_acquire_owned().ok()?, Arc::clone(&plugin));
-        let service = service_fn(move |request: http::Request<_>| {
-            let (plugin, uri) = (Arc::clone(&plugin), request.uri().clone());
-            async move {
-                let (status, text) = respond(&plugin, uri.path()).await;
-                let response = Response::builder().status(status);
-                response.header("content-type", "text/plain; version=0.0.4").body(text)
-            }
-        });
-        let mut http = keyward_listener::http::http1();
-        let connection = http.keep_alive(false).serve_connection(TokioIo::new(socket), service);
-        Some(async move {
-            let _ = RealEnv.timeout(CONNECTION_TIMEOUT, connection).await;
-            drop(slot);
-        })
-    });
-    open.await.closed().await;
+    fn metrics(&self) -> String {
+        self.counters.render()
+    }
 }

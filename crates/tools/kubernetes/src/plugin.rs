@@ -8,6 +8,7 @@ use bytes::Bytes;
 use keyward_client::{CallError, region_independent_key_id};
 use keyward_env::{Env, LogLimit, RealEnv};
 use keyward_proto::v1;
+use keyward_relay::{Node, Regions, is_rejection, unavailable};
 use tokio::sync::Mutex;
 use tonic::{Code, Request, Response, Status};
 use zeroize::{Zeroize, Zeroizing};
@@ -16,7 +17,6 @@ use crate::aws::{self, AwsData};
 use crate::history::{History, Sighting};
 use crate::key_id::{KeyId, Material};
 use crate::observe::Counters;
-use crate::regions::{Node, Regions, is_rejection, unavailable};
 use crate::server::Settings;
 use crate::v2;
 

@@ -12,6 +12,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::TokioIo;
 use keyward_env::{BoxFuture, Env, LogLimit, RealEnv};
 use keyward_listener::Listener;
+use keyward_relay::Regions;
 use keyward_terminal::Failure;
 use tokio::net::UnixStream;
 use tokio::sync::{Semaphore, watch};
@@ -22,7 +23,6 @@ use tonic::codegen::Service;
 use crate::aws::AwsData;
 use crate::history::History;
 use crate::plugin::Plugin;
-use crate::regions::Regions;
 use crate::socket::Socket;
 use crate::v2::key_management_service_server::KeyManagementServiceServer;
 
@@ -76,10 +76,7 @@ pub async fn serve(
     let fallbacks = regions.fallbacks();
     let plugin = Arc::new(Plugin::new(settings, regions, history));
     if let Some(listener) = observe {
-        if let Ok(address) = listener.address() {
-            tracing::info!(%address, "serving health checks and metrics");
-        }
-        RealEnv.spawn(crate::observe::serve(listener, Arc::clone(&plugin)));
+        RealEnv.spawn(keyward_relay::observe(listener, Arc::clone(&plugin)));
     }
     // The log shows a wrong setting before an API server asks.
     let first = Arc::clone(&plugin);

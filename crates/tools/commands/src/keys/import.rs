@@ -168,7 +168,7 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
 }
 
 /// Returns a request with the material, encrypted for the Region.
-async fn wrap(
+pub(crate) async fn wrap(
     client: &Client,
     key_id: String,
     material: &[u8],

@@ -1,6 +1,6 @@
 //! Calls to Keyward, with failover between nodes and Regions.
 //!
-//! The API server waits 3 s, which is too short to wait for a timeout at each frozen node in turn.
+//! Kubernetes' API server waits 3 s, which is too short to wait for a timeout at each frozen node in turn.
 //! So a call also goes to the next node if the last one is slow, and the first response wins.
 
 use std::ops::Range;
@@ -25,15 +25,17 @@ const ROUND_PAUSE: Duration = Duration::from_millis(110);
 const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One endpoint.
-pub(crate) struct Node {
+pub struct Node {
+    /// Its client.
     pub client: Client,
+    /// Whether it belongs to another Region than the first.
     pub is_fallback: bool,
 }
 
 /// The nodes of a Region, or why it cannot be called.
 type Nodes = Result<Vec<Arc<Node>>, CallError>;
 
-/// The Regions that the plugin calls. The first is the preferred one, the others are fallbacks.
+/// The Regions that a server calls. The first is the preferred one, the others are fallbacks.
 pub struct Regions {
     regions: Vec<Mutex<Nodes>>,
     /// The Region and the node that responded last.
@@ -60,12 +62,12 @@ fn connect(config: &ClientConfig, is_fallback: bool) -> Result<Nodes, ConfigErro
 }
 
 /// Returns an error that no node has sent.
-pub(crate) fn unavailable(message: String) -> CallError {
+pub fn unavailable(message: String) -> CallError {
     CallError { code: None, message, retryable: true, outcome_unknown: false, throttle: None }
 }
 
 /// Returns whether a Region has decided the call, so that its other nodes would say the same.
-pub(crate) fn is_rejection(error: &CallError) -> bool {
+pub fn is_rejection(error: &CallError) -> bool {
     error.code.is_some() && (!error.retryable || error.throttle.is_some())
 }
 
@@ -90,7 +92,7 @@ impl Regions {
     }
 
     /// Makes an idempotent call. Only a multi-Region key is worth a call `with_fallbacks`.
-    pub(crate) async fn call<T: Send, Fut: Future<Output = Result<T, CallError>> + Send>(
+    pub async fn call<T: Send, Fut: Future<Output = Result<T, CallError>> + Send>(
         &self,
         with_fallbacks: bool,
         call: impl Fn(Arc<Node>) -> Fut,
@@ -115,12 +117,12 @@ impl Regions {
     }
 
     /// Returns the numbers of the fallbacks.
-    pub(crate) fn fallbacks(&self) -> Range<usize> {
+    pub fn fallbacks(&self) -> Range<usize> {
         1..self.regions.len()
     }
 
     /// Calls the nodes of one Region in turn, until one decides. Other calls are not affected.
-    pub(crate) async fn call_region<T, Fut: Future<Output = Result<T, CallError>>>(
+    pub async fn call_region<T, Fut: Future<Output = Result<T, CallError>>>(
         &self,
         region: usize,
         call: impl Fn(Arc<Node>) -> Fut,

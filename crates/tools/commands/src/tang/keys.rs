@@ -1,0 +1,343 @@
+//! Makes the keys of a name. Each command takes only the steps that are missing, so it can be repeated after a
+//! failure or an approval. A key is advertised only once all Regions of its name have it.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::Duration;
+
+use keyward_api::actions::calls;
+use keyward_client::{Client, ClientConfig};
+use keyward_env::{Env, RealEnv};
+use keyward_input::{Input, Kind};
+use keyward_model::{ErrorCode, KeySpec, KeyState, Region};
+use keyward_proto::v1;
+use keyward_tang::{KeyFile, Name, Point, Role};
+use keyward_terminal::output::{Format, errln, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
+use serde_json::json;
+
+use super::names::{Key, NAME_TAG, keys_of, thumbprint, unknown};
+use crate::all_regions::region_client;
+use crate::{Request, waiting};
+
+/// The tag that orders the keys which Keyward has generated.
+const NUMBER_TAG: &str = "tang-number";
+/// The tag with the thumbprint of an imported key.
+const IMPORT_TAG: &str = "tang-import";
+const FILES_MAX: usize = 200;
+const REPLICA_WAIT: Duration = Duration::from_secs(150);
+
+/// Reads the keys of a Tang server, and whether it advertises each. It hides the others with a dot.
+pub(super) fn read_files(directory: &Path) -> Result<Vec<(KeyFile, bool)>, Failure> {
+    let hint = "pass the server's directory of keys, such as /var/lib/tang";
+    let listed = directory
+        .read_dir()
+        .and_then(|all| all.map(|it| Ok(it?.path())).collect::<Result<Vec<_>, _>>());
+    let mut paths = listed.map_err(|error| {
+        Failure::new(format!("cannot list {}: {error}", directory.display())).next(hint)
+    })?;
+    paths.retain(|it| it.extension().is_some_and(|it| it == "jwk"));
+    paths.sort();
+    if paths.len() > FILES_MAX {
+        return Err(Failure::usage(format!("{} has over {FILES_MAX} keys", directory.display())));
+    }
+    let mut files = Vec::new();
+    for path in paths {
+        let input = Input::file(&path, Kind::MATERIAL).map_err(Failure::from_error)?;
+        let text = input.text().map_err(Failure::from_error)?;
+        let key =
+            KeyFile::parse(text.as_bytes()).map_err(|why| Failure::from_error(input.error(why)))?;
+        files.push((
+            key,
+            path.file_name().is_some_and(|it| !it.as_encoded_bytes().starts_with(b".")),
+        ));
+    }
+    match files.iter().any(|(key, _)| key.role == Role::Exchange) {
+        true => Ok(files),
+        false => Err(Failure::usage(format!(
+            "{} has no .jwk file with an ECMR key",
+            directory.display()
+        ))
+        .next(hint)),
+    }
+}
+
+fn number_of(key: &Key) -> u32 {
+    key.tag(NUMBER_TAG).and_then(|it| it.parse().ok()).unwrap_or(0)
+}
+
+pub(super) struct Maker {
+    client: Client,
+    config: ClientConfig,
+    format: Format,
+    name: Name,
+    policy: String,
+    /// The keys here.
+    keys: Vec<Key>,
+    /// The other Regions that have one of them.
+    others: BTreeMap<String, Client>,
+}
+
+impl Maker {
+    pub async fn new(connect: &ConnectArgs, name: Name) -> Result<Self, Failure> {
+        let (client, config, format) = (connect.client()?, connect.config()?, connect.output);
+        let account =
+            waiting(Box::pin(client.act(Request::new(calls::GetCallerIdentity)))).await?.account;
+        let iam = format!("arn:aws:iam::{account}");
+        let policy = json!({"Version": "2012-10-17", "Statement": [
+            {"Sid": "EnableIamPolicies", "Effect": "Allow", "Principal": {"AWS": format!("{iam}:root")}, "Action": "kms:*", "Resource": "*"},
+            {"Sid": "OnlyTheTangServerUsesIt", "Effect": "Deny", "Principal": {"AWS": "*"}, "Action": ["kms:DeriveSharedSecret", "kms:Sign"],
+                "Resource": "*", "Condition": {"ArnNotEquals": {"aws:PrincipalArn": format!("{iam}:user/tang")}}},
+        ]});
+        let (policy, keys, others) = (policy.to_string(), Vec::new(), BTreeMap::new());
+        let mut maker = Self { client, config, format, name, policy, keys, others };
+        maker.look().await?;
+        match maker.keys.iter().find(|it| it.is(KeyState::Disabled)) {
+            Some(key) => {
+                Err(Failure::new(format!("key {} of '{}' is disabled", key.0.key_id, maker.name))
+                    .next(format!(
+                        "use another name, or first run `keyward tang enable {}`",
+                        maker.name
+                    )))
+            }
+            None => Ok(maker),
+        }
+    }
+
+    async fn look(&mut self) -> Result<(), Failure> {
+        self.keys = keys_of(&self.client, &self.name).await?;
+        // The backup rule disables a key whose creation has failed.
+        self.keys.retain(|it| {
+            it.is(KeyState::Enabled)
+                || it.is(KeyState::PendingImport)
+                || it.is(KeyState::Disabled) && it.is_served(&self.name)
+        });
+        for key in &self.keys {
+            // Only this Region has no endpoints.
+            for replica in
+                key.replicas(&self.client).await?.into_iter().filter(|it| !it.endpoints.is_empty())
+            {
+                if !self.others.contains_key(&replica.region) {
+                    let client = region_client(&self.config, &replica).map_err(Failure::new)?;
+                    self.others.insert(replica.region, client);
+                }
+            }
+        }
+        Ok(())
+    }
+
+    fn advertised(&self, role: Role) -> Option<&Key> {
+        self.keys.iter().find(|it| it.is_advertised(&self.name, role))
+    }
+
+    fn newest(&self, role: Role) -> Option<&Key> {
+        self.keys
+            .iter()
+            .filter(|it| it.has_role(role) && number_of(it) > 0)
+            .max_by_key(|it| number_of(it))
+    }
+
+    async fn create(&self, role: Role, (tag, value): (&str, String)) -> Result<String, Failure> {
+        let tags = [(NAME_TAG, self.name.to_string()), (tag, value)];
+        let request = v1::CreateKeyRequest {
+            description: Some(format!("Tang, under {}", self.name.alias(""))),
+            key_usage: Some(role.usage().to_owned()),
+            key_spec: Some(KeySpec::P521.to_string()),
+            origin: (tag == IMPORT_TAG).then(|| "EXTERNAL".to_owned()),
+            tags: tags
+                .map(|(tag, tag_value)| v1::Tag { tag_key: tag.to_owned(), tag_value })
+                .into(),
+            multi_region: Some(true),
+            policy: Some(self.policy.clone()),
+            ..Default::default()
+        };
+        Ok(waiting(self.client.call(request)).await?.key_metadata.unwrap_or_default().key_id)
+    }
+
+    async fn generate(&mut self, roles: Vec<Role>) -> Result<(), Failure> {
+        let number = self.keys.iter().map(number_of).max().unwrap_or(0).saturating_add(1);
+        for role in roles {
+            self.create(role, (NUMBER_TAG, number.to_string())).await?;
+        }
+        self.look().await?;
+        self.publish(Role::ALL.map(|role| self.newest(role))).await
+    }
+
+    pub async fn add(mut self) -> Result<(), Failure> {
+        if Role::ALL.into_iter().all(|role| self.advertised(role).is_some()) {
+            return Err(Failure::new(format!("the name '{}' exists already", self.name))
+                .next("choose another one"));
+        }
+        self.generate(Role::ALL.into_iter().filter(|role| self.newest(*role).is_none()).collect())
+            .await
+    }
+
+    pub async fn rotate(mut self) -> Result<(), Failure> {
+        self.keys.first().ok_or_else(|| unknown(&self.name))?;
+        let is_open =
+            |role| self.newest(role).is_some_and(|it| !it.is_advertised(&self.name, role));
+        self.generate(if Role::ALL.into_iter().any(is_open) {
+            Vec::new()
+        } else {
+            Role::ALL.into()
+        })
+        .await
+    }
+
+    pub async fn replicate(mut self, region: &Region) -> Result<(), Failure> {
+        let first = self.keys.first().ok_or_else(|| unknown(&self.name))?;
+        self.add_replica(first, region.as_str()).await?;
+        self.look().await?;
+        self.publish(Role::ALL.map(|role| self.advertised(role))).await
+    }
+
+    pub async fn import(mut self, files: &[(KeyFile, bool)]) -> Result<(), Failure> {
+        let mut advertised =
+            Role::ALL.map(|role| self.advertised(role).map(|it| it.0.key_id.clone()));
+        let mut done = Vec::new();
+        for (file, is_advertised) in files {
+            let [thumbprint, _] = file.point.thumbprints();
+            let known = self.keys.iter().find(|it| it.tag(IMPORT_TAG) == Some(&thumbprint));
+            if done.contains(&file.point) {
+                continue;
+            }
+            let key_id = match known {
+                Some(key) => key.0.key_id.clone(),
+                None => self.create(file.role, (IMPORT_TAG, thumbprint)).await?,
+            };
+            if known.is_none_or(|it| it.is(KeyState::PendingImport)) {
+                let request =
+                    crate::keys::import::wrap(&self.client, key_id.clone(), &file.material, None)
+                        .await?;
+                waiting(self.client.call(request)).await?;
+            }
+            let place = &mut advertised[usize::from(file.role == Role::Sign)];
+            *place = place.take().or(is_advertised.then_some(key_id));
+            done.push(file.point);
+        }
+        self.look().await?;
+        self.publish(
+            advertised.map(|id| self.keys.iter().find(|it| Some(&it.0.key_id) == id.as_ref())),
+        )
+        .await
+    }
+
+    async fn add_replica(&self, key: &Key, region: &str) -> Result<(), Failure> {
+        let replicas = key.replicas(&self.client).await?;
+        if replicas.iter().all(|it| it.region != region) {
+            let tags = key.0.tags.clone().into_iter().flatten();
+            let request = v1::ReplicateKeyRequest {
+                key_id: key.0.key_id.clone(),
+                replica_region: region.to_owned(),
+                description: key.0.description.clone(),
+                tags: tags.map(|(tag_key, tag_value)| v1::Tag { tag_key, tag_value }).collect(),
+                policy: Some(self.policy.clone()),
+                ..Default::default()
+            };
+            let primary =
+                replicas.iter().find(|it| it.primary).and_then(|it| self.others.get(&it.region));
+            waiting(primary.unwrap_or(&self.client).call(request)).await?;
+        }
+        Ok(())
+    }
+
+    /// Returns the ends of the aliases that a key needs for its volumes.
+    async fn thumbprints(&self, key: &Key) -> Result<Vec<String>, Failure> {
+        if key.is(KeyState::PendingImport) {
+            let is_thumbprint = |end: &&str| Role::ALL.iter().all(|role| role.name() != *end);
+            return Ok(key.ends(&self.name).filter(is_thumbprint).map(str::to_owned).collect());
+        }
+        let request =
+            v1::GetPublicKeyRequest { key_id: key.0.key_id.clone(), ..Default::default() };
+        let point = Point::from_der(&waiting(self.client.call(request)).await?.public_key);
+        Ok(point
+            .ok_or_else(|| Failure::new(format!("key {} is not on P-521", key.0.key_id)))?
+            .thumbprints()
+            .into())
+    }
+
+    /// Gives all keys their replicas and aliases, and then advertises these two. This Region comes last.
+    async fn publish(&self, advertised: [Option<&Key>; 2]) -> Result<(), Failure> {
+        let mut aliases = Vec::new();
+        for key in &self.keys {
+            for region in self.others.keys() {
+                self.add_replica(key, region).await?;
+            }
+            aliases.extend(self.thumbprints(key).await?.into_iter().map(|end| (end, key)));
+        }
+        let roles = Role::ALL
+            .into_iter()
+            .zip(advertised)
+            .filter_map(|(role, key)| Some((role.name().to_owned(), key?)));
+        for aliases in [aliases, roles.collect()] {
+            for (region, client) in &self.others {
+                let set =
+                    with_spinner("waiting for another Region", self.set_aliases(client, &aliases))
+                        .await;
+                set.map_err(|failure| failure.about(region))?;
+            }
+            self.set_aliases(&self.client, &aliases).await?;
+        }
+        let mut without_material = Vec::new();
+        for (region, client) in &self.others {
+            let keys = keys_of(client, &self.name).await?;
+            without_material.extend(
+                keys.iter().any(|it| it.is(KeyState::PendingImport)).then_some(region.as_str()),
+            );
+        }
+        if !without_material.is_empty() {
+            errln!(
+                "warning: imported keys do not replicate: run `keyward tang import` in {} too",
+                without_material.join(", ")
+            );
+        }
+        let keys = keys_of(&self.client, &self.name).await?;
+        let shown = fields![
+            Name = self.name.to_string(),
+            Thumbprint = thumbprint(&self.name, &keys),
+            Keys = keys.len(),
+            OtherRegions = Vec::from_iter(self.others.keys())
+        ];
+        print_fields(self.format, &shown);
+        Ok(())
+    }
+
+    async fn set_aliases(
+        &self,
+        client: &Client,
+        aliases: &[(String, &Key)],
+    ) -> Result<(), Failure> {
+        let (present, until) =
+            (keys_of(client, &self.name).await?, RealEnv.boot_now() + REPLICA_WAIT);
+        for (end, key) in aliases {
+            let (alias_name, target_key_id) = (self.name.alias(end), key.0.key_id.clone());
+            match present.iter().find(|it| it.ends(&self.name).any(|it| it == end)) {
+                Some(target) if target.0.key_id == target_key_id => {}
+                // Otherwise this would take over a name that was added in that Region by itself.
+                Some(target) if self.keys.iter().all(|it| it.0.key_id != target.0.key_id) => {
+                    return Err(Failure::new(format!(
+                        "{alias_name} leads to key {}, which this Region lacks",
+                        target.0.key_id
+                    ))
+                    .next("run the command in the Region of that key, or use another name"));
+                }
+                Some(_) => client
+                    .call(v1::UpdateAliasRequest { alias_name, target_key_id })
+                    .await
+                    .map(drop)?,
+                None => {
+                    let request = v1::CreateAliasRequest { alias_name, target_key_id };
+                    while let Err(error) = client.call(request.clone()).await {
+                        let is_on_its_way =
+                            error.code.as_deref() == Some(ErrorCode::NotFoundException.name());
+                        if !is_on_its_way || RealEnv.boot_now() > until {
+                            return Err(error.into());
+                        }
+                        RealEnv.sleep(Duration::from_millis(200)).await;
+                    }
+                }
+            }
+        }
+        Ok(())
+    }
+}
