@@ -58,7 +58,7 @@ def measure_link(regions: Any) -> list[bool]:
         other.freeze()
         last = replicate(regions, BULK_KEYS)
         other.thaw()
-        return BULK_KEYS / seconds_until(lambda: other.works(f"key describe {last}"))
+        return BULK_KEYS / seconds_until(lambda: other.works(f"key show {last}"))
 
     visitor, near = home.principal("visitor"), rate()
     regions.fault("slow", *regions.names, f"--ms={ROUND_TRIP_MS // 2}")

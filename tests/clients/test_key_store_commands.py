@@ -115,7 +115,7 @@ def test_a_store_in_an_hsm(dev, token):
     try:
         wait_until(lambda: "its module does not initialize" in dev.run("hsm list").stdout)
         failure = dev.run("key sign", key["KeyId"], status=None).stderr
-        assert "not present" in failure and f"keyward key-store describe {store}" in failure
+        assert "not present" in failure and f"keyward key-store show {store}" in failure
         assert diagnosis(dev).startswith(f"problem: down, or missing keys: {store}")
     finally:
         moved.rename(tokens)
@@ -125,7 +125,7 @@ def test_a_store_in_an_hsm(dev, token):
     other = dev("key create --key-store signing")
     token.delete(key["Arn"], "privkey")
     token.delete(other["Arn"])
-    for words in ["hsm list", "key-store describe signing"]:
+    for words in ["hsm list", "key-store show signing"]:
         wait_until(lambda words=words: all(one["KeyId"] in dev.run(words).stdout for one in (key, other)))
 
 
@@ -140,8 +140,8 @@ def test_an_external_store(dev, proxy):
 
     key_id, secret = proxy.add_credential().values()
     dev(f"key-store update vault --name safe --access-key-id {key_id} --secret-file -", stdin=secret)
-    assert key_id in dev.run("key-store describe safe").stdout
-    assert "CustomKeyStoreNotFoundException" in dev.fails("key-store describe vault")
+    assert key_id in dev.run("key-store show safe").stdout
+    assert "CustomKeyStoreNotFoundException" in dev.fails("key-store show vault")
     recorded = json.dumps(dev.records("CreateCustomKeyStore", store) + dev.records("UpdateCustomKeyStore", store))
     assert not [text for pair in proxy.credentials.items() for text in pair if text in recorded]
     dev("key-store disconnect safe")
@@ -190,7 +190,7 @@ def test_the_quota_of_a_store_counts_the_allowed_calls_of_all_callers(dev, proxy
             failure = caller.fails("key encrypt", keys[0])
             assert "ThrottlingException" in failure and f"key-store {stores[0]}" in failure
         assert len(proxy.calls("encrypt")) == 2
-        dev("key describe", keys[0])
+        dev("key show", keys[0])
         blob = dev("key encrypt", keys[1])["CiphertextBlob"]
         assert "ThrottlingException" in dev.fails("key re-encrypt", keys[0], stdin=blob)
         usage = {row["Holder"]: row["Admitted"] for row in dev("quota usage")["Usage"]}

@@ -39,15 +39,18 @@ class Command:
 
 def read(binary: pathlib.Path, words: tuple[str, ...]) -> Command:
     # Without a terminal, COLUMNS decides where clap breaks lines. It would show the values of other variables.
-    arguments, env = [*words, "--help"], {"COLUMNS": "100000"}
+    is_top = words == ("keyward",)
+    arguments, env = [*words, *(["help", "--all"] if is_top else ["--help"])], {"COLUMNS": "100000"}
     output = subprocess.run(arguments, executable=binary, env=env, input=b"", capture_output=True, check=True).stdout
     about, _, rest = re.sub(r"(?m) +$", "", output.decode()).partition("Usage: ")
     usage, *sections = re.split(r"\n\n(?=\S)", rest.rstrip())
     command = Command(words, about.strip(), re.sub(r"\n +", "\n", usage), [], {}, [])
     for section in sections:
         heading, _, body = section.partition(":\n")
-        if heading == "Commands":
-            command.subcommands = [name for name in re.findall(r"(?m)^  (\S+)", body) if name != "help"]
+        if section.startswith("`keyward help --all`"):
+            continue
+        if heading == "Commands" or (is_top and re.match(r"  \w", body) and " " not in heading):
+            command.subcommands += [name for name in re.findall(r"(?m)^  (\S+)", body) if name != "help"]
         elif re.match(ENTRY, body) and not command.epilogue:
             command.options[heading] = [option(entry) for entry in re.split(rf"\n(?={ENTRY})", body)]
         else:
@@ -129,6 +132,7 @@ def generate(binary: pathlib.Path) -> dict[str, str]:
     blocks = [INTRODUCTION, table(["command", "purpose", "subcommands"], rows), "## Common options"]
     for heading, options in top.options.items():
         blocks += [f"{prose(heading)}:" * (heading != "Options"), table(["option", "meaning"], options)]
+    blocks += ["## Earlier names", *list(epilogue(top))[:2]]
     s3_server = read(binary.with_name("keyward-s3"), ("keyward-s3",))
     blocks += ["## keyward-s3", *describe(s3_server, set())]
     return {"commands.md": page("Commands", SOURCE, *blocks), **pages}

@@ -13,18 +13,7 @@ use keyward_terminal::output::Format;
 #[command(
     name = "keyward",
     version,
-    about = "Keyward: self-hosted, AWS-KMS-compatible key management",
-    after_help = "Examples:
-  keyward dev up --nodes 3          a Region on this machine, to try Keyward
-  eval \"$(keyward dev env)\"         connects the commands below to it
-  keyward key create --alias alias/app
-  keyward file encrypt --key-id alias/app report.pdf
-  keyward cluster status
-  keyward ui                        the same in a browser
-
-With --output json, every command prints JSON, errors too. `keyward help COMMAND` explains a command.
-
-Exit status: 0 done, 1 failed, 2 wrong usage, 3 rejected by the Region, 4 outcome unknown"
+    about = "Keyward: self-hosted, AWS-KMS-compatible key management"
 )]
 pub struct Cli {
     #[command(flatten)]

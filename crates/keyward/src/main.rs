@@ -3,7 +3,7 @@
 //!
 //! **Invariant:** this crate only reads the command line. Everything else is in the libraries.
 //!
-//! `cli.rs` assembles the command line from the crates `commands`, `ui`, `dev` and `drill`.
+//! `cli.rs` assembles the command line from the crates `commands`, `ui`, `dev` and `drill`. `help.rs` lays out its help.
 
 // All output goes through `keyward_terminal::output`, which reports write errors and escapes control
 // characters.
@@ -15,6 +15,7 @@ mod cli;
 mod fuzz;
 #[cfg(test)]
 mod fuzz_tests;
+mod help;
 mod manual;
 #[cfg(test)]
 #[path = "../../../tests/surface/command_line.rs"]
@@ -22,6 +23,7 @@ mod surface;
 
 use std::process::ExitCode;
 
+use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
 use keyward_node::{Config, RunMode};
 use keyward_terminal::output::{self, Format};
@@ -36,8 +38,23 @@ fn main() -> ExitCode {
             output::print_errors_as(cli.format());
             start(cli)
         }
-        Err(error) => print_parser_output(&error),
+        Err(_) if asks_for_all() => {
+            let printed = output::write(help::all(Cli::command()).as_bytes());
+            printed.map_or_else(|e| output::report(&output::write_error(&e)), |()| 0).into()
+        }
+        Err(error) => {
+            let is_help =
+                [ErrorKind::DisplayHelp, ErrorKind::DisplayHelpOnMissingArgumentOrSubcommand];
+            let help = is_help
+                .contains(&error.kind())
+                .then(|| help::short(Cli::command()).try_get_matches());
+            print_parser_output(&help.and_then(Result::err).unwrap_or(error))
+        }
     }
+}
+
+fn asks_for_all() -> bool {
+    ["help", "--help"].into_iter().any(|first| std::env::args_os().skip(1).eq([first, "--all"]))
 }
 
 /// Prints clap's output: help, the version, or a usage error.

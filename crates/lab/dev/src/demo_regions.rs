@@ -154,7 +154,7 @@ impl RegionLossDemo {
     async fn wait_for_primary(&self, seen_from: &str, key: &str, is: &str) -> Result<(), Failure> {
         let end = RealEnv.boot_now() + STEP_TIMEOUT;
         loop {
-            let described = self.json(seen_from, &["key", "describe", key]).await;
+            let described = self.json(seen_from, &["key", "show", key]).await;
             let primary = described
                 .as_ref()
                 .ok()

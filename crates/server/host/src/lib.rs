@@ -43,20 +43,22 @@ pub enum Command {
     /// Set up a Region and replace its machines, from one description
     #[command(subcommand)]
     Setup(SetupCommand),
-    /// Manage the nodes of a Region. For operators, but `init`, `join`, `readdress`, `recover` and
-    /// `recover-operator` are for root on the host
+    /// Check, add, remove and upgrade the nodes of a Region
+    ///
+    /// These commands are for operators, but `init`, `join`, `readdress`, `recover` and `recover-operator` are for root
+    /// on the host.
     #[command(subcommand)]
     Cluster(ClusterCommand),
-    /// Manage the root keys that seal all other keys. For operators, but `probe` needs no Region
+    /// Manage each node's root key, which seals all other keys (for operators, except `probe`)
     #[command(subcommand)]
     Root(RootCommand),
-    /// Save, inspect, verify and restore backups
+    /// Save or restore one snapshot file by hand. For regular backups, use `backup`
     #[command(subcommand)]
     Snapshot(SnapshotCommand),
     /// Manage the offline key that opens backups after all machines are lost
     #[command(subcommand)]
     RecoveryKey(RecoveryKeyCommand),
-    /// Copy snapshots and audit trails to a directory or S3, unattended, and read them back
+    /// Back up to a directory or S3, rehearse a restore, and restore
     #[command(subcommand)]
     Backup(BackupCommand),
 }

@@ -56,8 +56,9 @@ The command never founds a Region, never touches a node's data, and never restar
     },
     /// Print the description of a running Region (operators only)
     #[command(after_help = "Examples:
-  keyward setup describe
-  keyward setup describe --out region       for a Region that was set up in another way")]
+  keyward setup show
+  keyward setup show --out region       for a Region that was set up in another way")]
+    #[command(name = "show", alias = "describe")]
     Describe {
         /// Write region.toml and ca.pem to this directory instead, unless it has a description
         #[arg(long, value_name = "DIR")]

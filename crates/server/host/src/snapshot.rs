@@ -38,8 +38,9 @@ pub enum SnapshotFileCommand {
     Save(snapshot_save::SaveArgs),
     /// Show what a snapshot contains and what decrypts it; needs no root. With --ca (KEYWARD_CA) or
     /// --recovery-key, also check its signature
-    #[command(after_help = "Example:\n  keyward snapshot inspect /backup/eu-west-1.snapshot --ca \
+    #[command(after_help = "Example:\n  keyward snapshot show /backup/eu-west-1.snapshot --ca \
                             /etc/keyward/ca.pem")]
+    #[command(name = "show", alias = "inspect")]
     Inspect {
         /// The snapshot; `-` reads it from standard input
         file: PathBuf,

@@ -281,7 +281,7 @@ pub fn read_private(files: &[PathBuf]) -> Result<Vec<PrivatePart>, Failure> {
             let (one, other) = (one[0].0.display(), other[0].0.display());
             let why = failure.message();
             Failure::new(format!("{one} and {other} belong to different recovery keys, and {why}"))
-                .next("`keyward snapshot inspect` shows the fingerprint of the right one")
+                .next("`keyward snapshot show` shows the fingerprint of the right one")
         }
         _ => failure,
     })

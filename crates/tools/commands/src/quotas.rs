@@ -37,7 +37,8 @@ Minutes and days are those of the Region's clock (UTC).")]
         burst: Option<u64>,
     },
     /// Show one quota
-    #[command(after_help = "Example:\n  keyward quota get --each-principal")]
+    #[command(after_help = "Example:\n  keyward quota show --each-principal")]
+    #[command(name = "show", alias = "get")]
     Get {
         #[command(flatten)]
         name: QuotaNameArgs,
@@ -54,9 +55,9 @@ Minutes and days are those of the Region's clock (UTC).")]
     },
     /// Show the usage of each quota, and the share of each node
     Usage,
-    /// Show how much of each quota would be left without each node, and without this Region
+    /// Show how much of each quota would be left without each node, and without this Region. To test a workload, use `fit`
     Plan,
-    /// Find out whether the calls in a log fit a set of quotas. Needs no Region
+    /// Find out whether the calls in a log fit a set of quotas. Needs no Region. For the loss of a node, use `plan`
     Fit(Box<FitArgs>),
     /// Apply the quotas that AWS publishes
     #[command(subcommand)]

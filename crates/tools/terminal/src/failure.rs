@@ -231,8 +231,8 @@ fn key_store_hint(error: &DetailedError) -> Option<String> {
             "the store is in an HSM, which generates the key: omit --xks-key-id"
         }
         _ if error.reason() == Reason::StoreDisconnected => {
-            "the key's custom key store is not connected. `keyward key describe KEY` names it, \
-             `keyward key-store describe STORE` shows its state, and `keyward key-store connect \
+            "the key's custom key store is not connected. `keyward key show KEY` names it, \
+             `keyward key-store show STORE` shows its state, and `keyward key-store connect \
              STORE` connects it"
         }
         "KMSInvalidStateException"
@@ -243,7 +243,7 @@ fn key_store_hint(error: &DetailedError) -> Option<String> {
         {
             let store = error.subject().filter(|_| error.reason() == Reason::StoreTrouble)?;
             return Some(format!(
-                "`keyward key-store describe {store}` shows the store's state and trouble"
+                "`keyward key-store show {store}` shows the store's state and trouble"
             ));
         }
         _ => return None,

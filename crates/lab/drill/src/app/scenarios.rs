@@ -180,7 +180,7 @@ impl Run<'_> {
             Scenario::LostRegion => {
                 let mut missing = Vec::new();
                 for key in &self.keys {
-                    if !self.stage.attempt(1, &format!("key describe {key}")).await? {
+                    if !self.stage.attempt(1, &format!("key show {key}")).await? {
                         missing.push(key.as_str());
                     }
                 }

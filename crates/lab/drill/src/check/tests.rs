@@ -106,7 +106,7 @@ fn errors_in_key_stores() {
             (gone, store, "key_store needs becomes"),
             (gone, "run = \"key list\"\nbecomes = \"gone\"", "becomes needs key_store"),
             (gone, "finalize = true", "key stores and upgrades exclude each other"),
-            (gone, "run = \"key describe {valt}\"", "did you mean {vault}?"),
+            (gone, "run = \"key show {valt}\"", "did you mean {vault}?"),
             ("\"gone\"", "\"gone\"\nrun = \"key list\"", "a step needs exactly one action"),
             ("\"gone\"", "\"lost\"", "expected one of `healthy`, `slow`, `gone`, `wrong`"),
             ("\"gone\"", "\"gone\"\ndelay = \"1s\"", "delay has no effect"),

@@ -1,4 +1,4 @@
-//! `keyward setup describe`: the description from which a running Region's nodes would get their settings.
+//! `keyward setup show`: the description from which a running Region's nodes would get their settings.
 
 use std::net::IpAddr;
 use std::path::Path;

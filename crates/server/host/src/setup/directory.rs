@@ -39,7 +39,7 @@ impl Directory {
         }
         let input = Input::file(path.join(DESCRIPTION), Kind::CONFIGURATION).map_err(|error| {
             Failure::from(error).next(
-                "write it as docs/operate/setup.md shows. For a running Region: keyward setup describe --out DIR",
+                "write it as docs/operate/setup.md shows. For a running Region: keyward setup show --out DIR",
             )
         })?;
         Ok(Self { description: Description::parse(&input.text()?)?, path })

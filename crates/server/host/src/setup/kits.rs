@@ -176,7 +176,7 @@ async fn with_region(
     } else if !today.differences.is_empty() {
         errln!(
             "warning: the members have other settings than {DESCRIPTION}, and new nodes get theirs: {}. Install the \
-             members' kits to change that, or correct the file with `keyward setup describe`",
+             members' kits to change that, or correct the file with `keyward setup show`",
             today.differences.join(", ")
         );
     }

@@ -93,7 +93,7 @@ pub fn files(plan: &mut Plan, kit: &Kit) -> Result<Node, Failure> {
         };
         if let Some(file) = needed_files(&config.root).into_iter().find(is_missing) {
             return Err(Failure::new(format!("the node's root needs {}, which does not exist", file.display()))
-                .next("prepare this machine for that kind of root (docs/operate/hsms.md or roots.md), and install the kit again"));
+                .next("prepare this machine for that kind of root (docs/operate/roots.md), and install the kit again"));
         }
         invitation.map_or(Ok(()), |text| check_invitation(&config, text)).map_err(|failure| {
             failure.next("check this machine's clock, and make a new kit with `keyward setup kits`")

@@ -1,4 +1,4 @@
-//! `keyward snapshot inspect`, and the output format of snapshots.
+//! `keyward snapshot show`, and the output format of snapshots.
 
 use std::fs::File;
 use std::io::{BufReader, Read};

@@ -73,7 +73,7 @@ pub struct MessageArgs {
     key_id: String,
     /// File with the message [default: standard input]
     input: Option<PathBuf>,
-    /// Required if the key has several algorithms. `keyward key describe` lists them
+    /// Required if the key has several algorithms. `keyward key show` lists them
     #[arg(long)]
     algorithm: Option<String>,
     /// Only check the parameters and the permission

@@ -45,7 +45,8 @@ The store is disconnected until you run `keyward key-store connect`.")]
     /// List the account's stores
     List,
     /// Show a store, and why it does not work
-    #[command(after_help = "Example:\n  keyward key-store describe signing")]
+    #[command(after_help = "Example:\n  keyward key-store show signing")]
+    #[command(name = "show", alias = "describe")]
     Describe {
         /// Id or name of the store
         store: String,
@@ -279,7 +280,7 @@ async fn wait_until_connected(
 ) -> Result<v1::CustomKeyStoresListEntry, Failure> {
     let (end, mut pause) = (RealEnv.boot_now() + wait, POLL_INTERVALS[0]);
     let undecided = |failure: Failure| {
-        let next = format!("`keyward key-store describe {id}` shows whether it has connected");
+        let next = format!("`keyward key-store show {id}` shows whether it has connected");
         failure.with_exit(Exit::Unknown).next(next)
     };
     loop {
@@ -323,7 +324,7 @@ impl KeyStoreCommand {
                 let request = v1::ConnectCustomKeyStoreRequest { custom_key_store_id: id.clone() };
                 waiting(client.call(request)).await?;
                 if wait == 0 {
-                    print_done(format, "connecting: `keyward key-store describe` shows the result");
+                    print_done(format, "connecting: `keyward key-store show` shows the result");
                 } else {
                     let connected = wait_until_connected(client, &id, Duration::from_secs(wait));
                     show(format, with_spinner("connecting the store", connected).await?);

@@ -32,7 +32,7 @@ fn quoted(word: &str) -> String {
 }
 
 impl Shell {
-    /// Begins with `keyward` and these words, such as `key describe`.
+    /// Begins with `keyward` and these words, such as `key show`.
     pub fn new(words: &'static str) -> Self {
         Self { start: format!("keyward {words}"), end: String::new() }
     }

@@ -49,7 +49,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
         })))
     };
     let commands = [
-        ("key describe", true),
+        ("key show", true),
         ("key tags", true),
         ("key rotations", has_materials),
         ("key replication", is_multi_region),
