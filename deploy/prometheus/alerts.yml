@@ -497,7 +497,7 @@ groups:
     annotations:
       summary: The {{ $labels.of }} budget of {{ $labels.kms_region }} is {{ $value | humanizePercentage }} used
       description: A full one refuses new keys, grants and policies. `keyward quota budget` shows and raises budgets.
-      manual: operate/budgets.md
+      manual: operate/limits.md#budgets
 - name: keyward-key-stores
   rules:
   - alert: KeywardHsmDown
@@ -565,7 +565,7 @@ groups:
       summary: The slowest 1% of the encryptions in {{ $labels.kms_region }} take over {{ $value | humanizeDuration
         }}
       description: Check the nodes' processors, and the disks of their audit trails. Add nodes if all are busy.
-      manual: operate/processors.md
+      manual: operate/limits.md#how-accounts-share-a-node
   - alert: KeywardAuthenticationFailing
     expr: sum by (kms_region, reason) (rate(keyward_authentication_failures_total[5m])) > 0.1
     for: 15m
@@ -608,7 +608,7 @@ groups:
         }}, {{ $labels.covers }}'
       description: '`keyward quota usage` shows who exceeds it. Slow that caller down, or raise the quota with `keyward
         quota set`.'
-      manual: operate/quotas.md
+      manual: operate/limits.md#quotas
   - alert: KeywardCostlyPoliciesRefused
     expr: sum by (kms_region) (rate(keyward_costly_decisions_total{outcome="refused"}[5m])) > 0
     for: 10m
@@ -617,7 +617,7 @@ groups:
     annotations:
       summary: An account in {{ $labels.kms_region }} exceeds its budget for costly policies
       description: '`keyward audit query --error ThrottlingException` shows the account. Simplify its policies.'
-      manual: operate/processors.md
+      manual: operate/limits.md#how-accounts-share-a-node
 - name: keyward-audit
   rules:
   - alert: KeywardAuditChainBroken

@@ -1,4 +1,4 @@
-"""The budgets of docs/operate/budgets.md."""
+"""The budgets of docs/operate/limits.md#budgets."""
 
 import pytest
 from botocore.exceptions import ClientError

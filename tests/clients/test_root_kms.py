@@ -1,4 +1,4 @@
-"""A root with a key in another key service (docs/operate/root-kms.md). That service is a second Region."""
+"""A root with a key in another key service (docs/operate/roots.md#a-root-in-another-key-service). That service is a second Region."""
 
 import base64
 import contextlib

@@ -1,4 +1,4 @@
-"""Roots in PKCS#11 tokens, and `keyward root probe` (docs/operate/hsms.md)."""
+"""Roots in PKCS#11 tokens, and `keyward root probe` (docs/operate/roots.md#a-root-in-an-hsm)."""
 
 import json
 import os

@@ -1,4 +1,4 @@
-"""A root that is sealed to a TPM (docs/operate/root-tpm.md). The TPM is swtpm."""
+"""A root that is sealed to a TPM (docs/operate/roots.md#a-root-in-a-tpm). The TPM is swtpm."""
 
 import contextlib
 import hmac
