@@ -9,7 +9,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-kmip bench-review screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -268,6 +268,10 @@ bench-restart: build $(VENV)/long-ready
 # Compare KMIP with PyKMIP's server, and measure 100,000 objects; fails if a limit is missed.
 bench-kmip: build $(VENV)/long-ready
 	$(PYTHON) benches/kmip_reads.py target/release/keyward
+
+# Measure 1,000 machines that ask the Tang server at once; fails if one is not answered within 30 s.
+bench-tang: build $(VENV)/long-ready
+	$(PYTHON) benches/boot.py target/release/keyward
 
 # Measure the access review of 10,000 keys and 1,000 principals; fails if it takes over a minute.
 bench-review: build $(VENV)/long-ready

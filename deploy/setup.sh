@@ -98,6 +98,10 @@ if [ "${1:-build}" = long ]; then
     # The configurations in deploy/.
     need haproxy test -x /usr/sbin/haproxy
     need prometheus command -v promtool
+    # Volumes that unlock with Tang, and the server whose keys are imported. This package starts none.
+    need clevis-luks command -v clevis-luks-bind
+    need cryptsetup-bin sh -c 'PATH=$PATH:/usr/sbin:/sbin command -v cryptsetup'
+    need tang-common test -x /usr/libexec/tangd
     # .ci/run copies the sources.
     need rsync command -v rsync
     # Opens the report of a drill.

@@ -30,7 +30,7 @@ for program in keyward keyward-s3; do
     strip --remove-section=.comment -o "$root/usr/bin/$program" "$binaries/$program"
 done
 cp deploy/*.service deploy/*.timer "$root/lib/systemd/system"
-cp -r deploy/*.toml deploy/{drills,grafana,haproxy,helm,kubernetes-plugin,nginx,prometheus} "$share/keyward"
+cp -r deploy/*.toml deploy/{drills,grafana,haproxy,helm,kubernetes-plugin,nginx,prometheus,tang} "$share/keyward"
 "$keyward" completions bash >"$share/bash-completion/completions/keyward"
 "$keyward" completions zsh >"$share/zsh/vendor-completions/_keyward"
 "$keyward" completions fish >"$share/fish/vendor_completions.d/keyward.fish"
@@ -81,7 +81,8 @@ Description: key management service with the operations of AWS KMS
  through AWS SDKs or gRPC. A few nodes form a Raft cluster.
  .
  This package has the server, the command line, a KMS plugin for Kubernetes,
- and an S3 server that encrypts with Keyward. Installing it starts nothing.
+ a Tang server, and an S3 server that encrypts with Keyward. Installing it
+ starts nothing.
 END
 cp deploy/package/{postinst,prerm,postrm} "$root/DEBIAN"
 (cd "$root" && find lib usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum >DEBIAN/md5sums)

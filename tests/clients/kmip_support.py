@@ -178,6 +178,16 @@ class Client:
         files = self.certificate, self.private_key, self.authority
         return ProxyKmipClient(host, int(port), *files, ssl_version="PROTOCOL_TLS", config_file="/dev/null")
 
+    def replicate_to(self, other):
+        """Takes the steps of the manual, and returns the endpoint of the other Region."""
+        self.site(f"key replicate {self.key} {other.region}")
+        wait_until(lambda: other.works(f"key encrypt {self.key}"))
+        out = self.directory / other.region
+        other(f"kmip client add {self.name}-2 --key-id {self.key} --certificate {self.certificate} --out {out}")
+        with (self.directory / "ca.pem").open("a") as both:
+            both.write((out / "ca.pem").read_text())
+        return other.env["KEYWARD_KMIP_ENDPOINT"]
+
     def keyward(self, command, **options):
         return self.site(f"kmip {command} --key-id {self.key}", **options)
 

@@ -55,7 +55,7 @@ def kms_request(name, values):
 
 
 def kms_changes(owner, account, key, alias):
-    """Yields each operation that is no read. The key and the alias stay, and can still be used."""
+    """Yields each operation that is no read. The key, the alias and the object stay, and can still be used."""
     values = MEMBERS | dict.fromkeys(["KeyId", "TargetKeyId", "DestinationKeyId"], key)
     context = {mark(f"{owner}contextname"): mark(f"{owner}context")}
     values |= {it: mark(owner + it) for it in ["Description", "Name", "CustomKeyStoreName", "NewCustomKeyStoreName"]}
@@ -72,7 +72,7 @@ def kms_changes(owner, account, key, alias):
         "GrantId": "0" * 64,
         "CiphertextBlob": b"x",
     }
-    for name in [*OPERATIONS, "EnableKey", "CreateAlias"]:
+    for name in [*OPERATIONS, "EnableKey", "CreateAlias", "CreateObject", "AddKmipClient"]:
         if not KMS_READS.match(name):
             yield "kms", name, kms_request(name, values)
 

@@ -74,7 +74,8 @@ def test_lintian_finds_no_error(packages):
 
 def test_installing_starts_nothing_and_brings_all_files(machine):
     timers = ["keyward-backup.timer", "keyward-rehearsal.timer"]
-    for name in ["keyward.service", *timers, "keyward-backup-follow.service", "keyward-kubernetes-plugin.service"]:
+    services = ["keyward", "keyward-backup-follow", "keyward-kubernetes-plugin", "keyward-tang"]
+    for name in [*timers, *(f"{it}.service" for it in services)]:
         assert machine.shell(f"systemctl is-active {name}").stdout == "inactive\n"
         assert machine.shell(f"systemctl is-enabled {name}").stdout == "disabled\n"
     assert machine.run("systemd-analyze verify --man=no /lib/systemd/system/keyward* 2>&1") == ""
@@ -194,6 +195,18 @@ def test_the_steps_of_the_kubernetes_page_end_with_a_healthy_plugin(machine):
     socket = "/var/lib/keyward-kubernetes/socket/kms.sock"
     assert machine.run(f"stat -c '%U %a' {socket}") == "keyward-kubernetes 600"
     machine.run(f"dpkg --purge keyward; test ! -e {socket} -a -e /var/lib/keyward-kubernetes/plugin.key")
+
+
+def test_the_steps_of_the_page_on_disks_end_with_a_server_that_advertises(machine):
+    page = (ROOT / "docs/develop/disks.md").read_text()
+    create_user, start, add = re.findall(r"(?s)```sh\n(.*?)```", page)[:3]
+    machine.run(f"keyward cluster init --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}")
+    machine.run(OPERATOR + create_user)
+    machine.run(re.sub(r"kms-1.*", "localhost:7100", start).replace("10.1.0.0/16", "127.0.0.1").replace("7500", "80"))
+    machine.run(USER + add)
+    ask = r"exec 3<>/dev/tcp/127.0.0.1/80; printf 'GET /db-1/adv HTTP/1.0\r\n\r\n' >&3; cat <&3"
+    wait_until(lambda: "payload" in machine.shell(f'bash -c "{ask}"').stdout)
+    machine.run("dpkg --purge keyward; test -e /var/lib/keyward-tang/tang.key; ! pgrep -f 'tang [s]erve'")
 
 
 def test_the_demo_and_drills_run_without_the_sources(machine):

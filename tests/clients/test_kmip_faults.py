@@ -77,9 +77,62 @@ def test_a_restore_to_an_earlier_time_keeps_later_objects_and_revocations(binary
             with site.restored(options, settings=f'[kmip]\nlisten = "{endpoint}"\n'):
                 kmip = client.connect(endpoint)
                 assert [kmip.content(it) for it in [early, back, late]] == [b"early", b"back", b"late"]
+                with client.pykmip(endpoint) as program:
+                    assert program.get(late).value == b"late"
                 assert kmip.attributes(early)["State"] == enums.State.COMPROMISED.value
                 with pytest.raises(OSError, match="(?i)alert|closed|reset|EOF"):
                     removed.connect(endpoint).locate()
+
+
+def test_a_restore_names_the_objects_and_revocations_that_only_the_trail_has(binary, tmp_path):
+    with protected(binary, tmp_path, "--kmip") as site:
+        kmip = Client(site, directory=tmp_path).connect()
+        early = kmip.register(b"early")
+        site(f"snapshot save {tmp_path}/snapshot")
+        late = kmip.register(b"late")
+        kmip.revoke(early)
+        site.records("UpdateObject", early)
+        site.job("run")
+    for file in (site.job.store / "snapshots").iterdir():
+        os.truncate(file, file.stat().st_size - 1)
+    with site.restored(f"--store {site.job.store}", snapshot=tmp_path / "snapshot") as (report, _):
+        assert [it.split()[-1] for it in report["KeyMaterialsLost"] + report["RevocationsLost"]] == [late, early]
+
+
+def test_reads_write_no_log_entry_and_a_purged_object_leaves_the_files(binary):
+    with Regions(binary, "--kmip", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        client = Client(site)
+        kmip = client.connect()
+        made, cipher = kmip.create(name=name("disk")), {"block_cipher_mode": enums.BlockCipherMode.GCM}
+        kmip("activate", made)
+        before = site("cluster status")["Nodes"][0]["Applied"]
+        for _ in range(300):
+            assert kmip.locate(name=name("disk")) == [made] and kmip.content(made)
+            sealed = kmip("encrypt", made, cryptographic_parameters=cipher | {"random_iv": True}, data=b"text")
+            parts = {it: getattr(sealed, it) for it in ["data", "iv_counter_nonce", "authenticated_encryption_tag"]}
+            assert kmip("decrypt", made, cryptographic_parameters=cipher, **parts).data == b"text"
+        # Audit heads and usage are committed meanwhile.
+        assert site("cluster status")["Nodes"][0]["Applied"] - before < 150
+
+        def stored():
+            files = [it for it in (site.node / "data").rglob("*") if it.is_file() and "audit" not in it.parts]
+            return b"".join(read_if_present(it) for it in files)
+
+        purged, header = kmip.register(bytes(32_000)), b"\1" + bytes.fromhex(site.material(client.key))
+        # 32,065 as a varint: the length of the sealed content.
+        sealed = wait_until(lambda: stored().partition(b"\xc1\xfa\1" + header)[2][16:48])
+        kmip("destroy", purged)
+        regions.advance_clock(days=8)
+        site.records("PurgeObject", purged)
+        wait_until(lambda: sealed not in stored())
+
+
+def read_if_present(file):
+    try:
+        return file.read_bytes()
+    except FileNotFoundError:
+        return b""
 
 
 def test_the_ports_certificate_outlasts_new_secrets_and_is_exposed_until_it_is_replaced(binary):
@@ -96,6 +149,7 @@ def test_the_ports_certificate_outlasts_new_secrets_and_is_exposed_until_it_is_r
         site.run("secrets replace --yes", status=None)
         wait_until(lambda: site.works("kmip certificate show") and site("kmip certificate show")["Exposed"])
         wait_until(lambda: "KMIP port is exposed" in str(site.run("cluster status --check", status=None)))
+        assert "KmipCertificate" in [it["Kind"] for it in site("secrets status", status=None)["Exposed"]]
         regions.restart()
         assert client.connect().content(object_id) == b"content"
         authority = regions.data / "new-ca.pem"
@@ -108,6 +162,17 @@ def test_the_ports_certificate_outlasts_new_secrets_and_is_exposed_until_it_is_r
                 return None
 
         assert wait_until(with_new_authority).content(object_id) == b"content"
+
+
+def test_retiring_a_node_leaves_the_ports_certificate_unexposed_and_removing_one_does_not(binary):
+    with Regions(binary, "--kmip", "--nodes=3", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        client = Client(site)
+        object_id = client.connect().register(b"content")
+        site("cluster retire 3")
+        assert not site("kmip certificate show")["Exposed"] and client.connect().content(object_id) == b"content"
+        site("cluster remove 2")
+        wait_until(lambda: site.works("kmip certificate show") and site("kmip certificate show")["Exposed"])
 
 
 def test_a_client_waits_for_its_quota_and_a_new_one_for_a_second_person(binary):

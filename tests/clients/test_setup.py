@@ -214,6 +214,13 @@ def test_an_installation_keeps_what_others_have_written(fleet):
     assert [it["Target"] for it in fleet(fleet.installation("front"))["Changes"]] == ["/etc/haproxy/haproxy.cfg"]
     assert haproxy.read_text().endswith("# later\n") and "127.0.0.13" not in haproxy.read_text()
 
+    assert "kmip" not in haproxy.read_text()
+    settings = '[settings]\nkmip.listen = "0.0.0.0:5697"\nobserve.listen = "0.0.0.0:7201"\n'
+    (fleet.region / "region.toml").write_text(text + settings)
+    fleet("setup kits region")
+    fleet(fleet.installation("front"))
+    assert "bind 10.0.0.10:5697" in haproxy.read_text() and "kms-3 127.0.0.13:5697 port 7201" in haproxy.read_text()
+
 
 def test_a_kit_that_is_cut_or_for_another_node_changes_nothing(fleet):
     fleet.describe([FIRST, SECOND])

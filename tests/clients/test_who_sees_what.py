@@ -11,6 +11,8 @@ import stubs
 from console_support import Console, crawl
 from history_support import Site
 from issuer import AUDIENCE, Issuer
+from kmip_support import Client, attributes
+from kmip_support import request as kmip_request
 from marks import Caller, iam_changes, kms_changes, kms_request, mark, marked_policy, marks_in
 from parity.access import OTHER_ACCOUNT, allow, root, trust
 from support import ACCOUNT, OTHER_REGION, REGION, ROOT, Regions, wait_until
@@ -121,13 +123,14 @@ def plant(world, everybody):
 
 @pytest.fixture(scope="module")
 def world(binary, module_directory):
-    with Regions(binary) as regions, Issuer(module_directory("issuer")) as issuer:
+    with Regions(binary, "--kmip") as regions, Issuer(module_directory("issuer")) as issuer:
         site, other = Site(regions, REGION), Site(regions, OTHER_REGION)
         world = types.SimpleNamespace(site=site, other=other, issuer=issuer, changes=set(), requests=[])
         everybody = callers(site, other, issuer)
         site("user create asker")
         site("policy attach AdministratorAccess user/asker")
         site(f"principal renew {IAM}:user/asker --out asker")
+        world.kmip = Client(site)
         plant(world, everybody)
         world.viewers = {name: Caller(way) for name, way in everybody.items() if name not in {"foreign", "operator"}}
         world.people = {"admin": site.person("admin"), "narrow": site.visiting(other.person("narrow"))}
@@ -218,6 +221,21 @@ def test_callers_see_only_the_marks_of_the_table(world):
     leaks = [f"{' '.join(it)}: {text}" for it, text in sorted(seen.items()) if it not in allowed]
     assert not leaks, "\n\n".join(["see tests/guards/README.md", *leaks])
     assert allowed <= set(seen), "the search has missed a mark that may be seen"
+
+
+def test_a_kmip_client_sees_no_mark_of_another_key(world):
+    kmip, local = world.kmip.connect(), mark("localobjectid")
+    assert local in world.viewers["admin"]("kms", "ListObjects", kms_request("ListObjects", {"KeyId": world.local}))
+    kmip.register(mark("own").encode())
+    batches = [[("query", {})], [("locate", {}), ("get", {})], [("locate", {}), ("get_attributes", {})]]
+    for owner in ["local", "other"]:
+        named = {"unique_identifier": mark(f"{owner}objectid")}
+        batches += [[(it, named)] for it in ["get", "get_attributes", "get_attribute_list", "activate", "destroy"]]
+        batches.append([("locate", {"attribute": attributes(name={"name_value": mark(f"{owner}objectname")})})])
+    answers = b"".join(kmip.exchange(kmip_request(*it)) for it in batches).decode(errors="replace")
+    # An error repeats the id of its request.
+    assert marks_in(answers) - {"localobjectid", "otherobjectid"} == {"own"}
+    assert answers.count("has no object") == 10
 
 
 def events(person, name):

@@ -17,6 +17,7 @@ import rpcs
 import serde_types
 import settings_page
 import sources
+import summary_page
 from pages import ROOT
 
 REFERENCE = ROOT / "docs/reference"
@@ -29,6 +30,7 @@ GENERATORS = {
     "limits": lambda binary: limits_page.generate(),
     "metrics": lambda binary: metrics_page.generate(),
     "settings": settings_page.generate,
+    "summary": lambda binary: summary_page.generate(),
 }
 
 

@@ -13,6 +13,7 @@ from issuer import Issuer
 from kmip_support import Connection
 from shell import Shell
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, reserve_ports, run, wait_until
+from tang_support import write_key_files
 from tokens import SoftHsm
 from xks_proxy import XksProxy, dev_options
 
@@ -20,6 +21,7 @@ NOT_RUN = {
     "keyward-s3": "it prints a log",
     "keyward server": "it prints a log",
     "keyward kubernetes-plugin": "it prints a log",
+    "keyward tang serve": "it prints a log",
     "keyward ui": "it does not end; test_console_guards.py reads its address",
     "keyward region confirm-deletions": "it needs an outage of days; test_old_timers.py reads its field",
     "keyward backup rule enable": "it needs a job that does not end, and prints the same as `lift`",
@@ -86,6 +88,7 @@ def linked_regions(k: Shell, root: pathlib.Path) -> set[str]:
         credentials(k)
         key_stores(k)
         kmip(k)
+        tang(k)
         quotas(k, key)
         hsms(k)
         records(k, key, config)
@@ -302,6 +305,18 @@ def key_stores(k: Shell) -> None:
         k("key-store describe vault")
         k("key-store list")
         k("key-store disconnect vault")
+
+
+def tang(k: Shell) -> None:
+    k.script(f"""
+        tang add disk
+        tang replicate disk {OTHER_REGION}
+        tang rotate disk
+        tang import old {write_key_files(k.directory / "tang")}
+        tang disable disk
+        tang enable disk
+        tang list
+    """)
 
 
 def kmip(k: Shell) -> None:

@@ -63,8 +63,8 @@ pub enum TangCommand {
     #[command(after_help = "Example:
   keyward tang serve --listen 10.0.0.20:7500 --allow 10.1.0.0/16 --cert tang.pem --key tang.key
 
-Only the IAM user `tang` can use the keys, so pass its certificate. The server runs until it is stopped, and logs to
-standard error.")]
+Only IAM users with the path /tang/ can use the keys, so pass the certificate of one. The server runs until it is
+stopped, and logs to standard error.")]
     Serve(Box<ServeArgs>),
     /// List the names, with their states, their thumbprints, and their last unlocks in this Region
     #[command(after_help = "Example:\n  keyward tang list")]

@@ -76,7 +76,7 @@ pub async fn serve(
     let fallbacks = regions.fallbacks();
     let plugin = Arc::new(Plugin::new(settings, regions, history));
     if let Some(listener) = observe {
-        RealEnv.spawn(keyward_relay::observe(listener, Arc::clone(&plugin)));
+        keyward_relay::observe(listener, Arc::clone(&plugin));
     }
     // The log shows a wrong setting before an API server asks.
     let first = Arc::clone(&plugin);

@@ -35,8 +35,8 @@ async fn respond(server: &impl Observed, path: &str) -> (StatusCode, String) {
     }
 }
 
-/// Serves until the process ends.
-pub async fn observe(listener: Listener, server: Arc<impl Observed>) {
+/// Serves in the background, until the process ends.
+pub fn observe(listener: Listener, server: Arc<impl Observed>) {
     if let Ok(address) = listener.address() {
         tracing::info!(%address, "serving health checks and metrics");
     }
@@ -58,5 +58,5 @@ pub async fn observe(listener: Listener, server: Arc<impl Observed>) {
             drop(slot);
         })
     });
-    open.await.closed().await;
+    RealEnv.spawn(async move { open.await.closed().await });
 }

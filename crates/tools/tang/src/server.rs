@@ -225,7 +225,7 @@ pub async fn serve(
     let listener = Listener::bind(listen).await.map_err(Failure::from_error)?;
     if let Some(address) = observe {
         let listener = Listener::bind(address).await.map_err(Failure::from_error)?;
-        RealEnv.spawn(keyward_relay::observe(listener, Arc::clone(&server)));
+        keyward_relay::observe(listener, Arc::clone(&server));
     }
     tracing::info!(address = %listener.address().unwrap_or(listen), ?allowed, "listening");
     let watched = Arc::clone(&server);

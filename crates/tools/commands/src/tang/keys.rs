@@ -87,7 +87,7 @@ impl Maker {
         let policy = json!({"Version": "2012-10-17", "Statement": [
             {"Sid": "EnableIamPolicies", "Effect": "Allow", "Principal": {"AWS": format!("{iam}:root")}, "Action": "kms:*", "Resource": "*"},
             {"Sid": "OnlyTheTangServerUsesIt", "Effect": "Deny", "Principal": {"AWS": "*"}, "Action": ["kms:DeriveSharedSecret", "kms:Sign"],
-                "Resource": "*", "Condition": {"ArnNotEquals": {"aws:PrincipalArn": format!("{iam}:user/tang")}}},
+                "Resource": "*", "Condition": {"ArnNotLike": {"aws:PrincipalArn": format!("{iam}:user/tang/*")}}},
         ]});
         let (policy, keys, others) = (policy.to_string(), Vec::new(), BTreeMap::new());
         let mut maker = Self { client, config, format, name, policy, keys, others };

@@ -206,7 +206,14 @@ impl Tx<'_, KeysPart> {
         }
         let home = self.state.region_id();
         if self.state.entity(&home, arn.as_str()).is_none() {
-            self.identities().create_entity(&Entity::of_principal(arn, BTreeSet::new()))?;
+            let user = Entity::of_principal(arn, BTreeSet::new());
+            if self.state.has_namesake(&user) {
+                return exists(format!(
+                    "another user is called {}, here or in a linked Region: choose another name",
+                    user.name()
+                ));
+            }
+            self.identities().create_entity(&user)?;
         }
         let user_id =
             self.state.entity(&home, arn.as_str()).map(|it| it.id.clone()).unwrap_or_default();
