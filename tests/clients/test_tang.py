@@ -229,6 +229,32 @@ def test_volumes_of_debians_tang_and_new_ones_open_in_two_regions_until_both_blo
         assert opened(there) == [False] * 3
 
 
+def test_keys_that_each_region_has_imported_by_itself_are_not_overlooked(binary, tmp_path):
+    with Regions(binary) as regions:
+        here, there = (Site(regions, it) for it in [REGION, OTHER_REGION])
+        keys = write_key_files(tmp_path / "keys")
+        for site in [here, there]:
+            site(f"tang import old {keys}")
+        assert "as 'old' already" in here.fails(f"tang import twice {keys}", status=1)
+        assert f"have not applied the change: {OTHER_REGION}" in here.fails("tang disable old", status=1)
+        administrator = here.new_user()
+        here(f"policy attach KeywardKeyAdministrator {administrator.user}")
+        assert "disable the name there" in administrator.run("tang disable old").stderr
+        administrator("tang enable old")
+        administrator(f"tang replicate old {OTHER_REGION}")
+        assert listed(there, "old")["State"] == "Enabled"
+        here("tang disable old")
+        assert listed(there, "old")["State"] == "Disabled"
+
+
+def test_a_rotation_replaces_a_key_that_is_being_deleted(site):
+    site("tang add deleted")
+    site("key schedule-deletion alias/tang/deleted/exchange")
+    assert listed(site, "deleted")["State"] == "Incomplete"
+    site("tang rotate deleted")
+    assert Unlock(site.server.address, "deleted").status(site.server.address) == 200
+
+
 def test_a_wrong_key_file_imports_nothing_and_is_not_quoted(site, tmp_path):
     keys = write_key_files(tmp_path / "keys")
     key = json.loads((keys / "ECMR.jwk").read_text())

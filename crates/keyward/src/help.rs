@@ -138,7 +138,7 @@ mod tests {
         );
         let all = all(Cli::command());
         assert!(
-            ["  recovery-key ", "--operator-cert", "keyward key show "]
+            ["  recovery-key ", "--operator-cert", "keyward key describe "]
                 .iter()
                 .all(|it| all.contains(it)),
             "{all}"

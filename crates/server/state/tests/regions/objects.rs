@@ -245,19 +245,19 @@ fn a_promotion_keeps_the_objects_of_both_sides_and_reports_what_both_have_change
 fn a_full_budget_keeps_out_new_objects_for_a_while_but_no_revocation() {
     let mut test = replicated_everywhere().with_objects();
     let scope = BudgetScope::Account(test.regions[1].object("a").account);
-    test.regions[1].run(Command::SetBudget { scope, bytes: Some(1) }).expect("set");
-    test.regions[0].create_object("b").expect("created");
+    test.regions[1].run(Command::SetBudget { scope, bytes: Some(1 << 20) }).expect("set");
+    for number in 1..1200 {
+        test.regions[0].create_object(&number.to_string()).expect("created");
+    }
     test.regions[0].revoke_object("a").expect("revoked");
     test.exchange();
     let (replica, from) = (&mut test.regions[1], region_name(0));
-    assert_eq!(
-        (replica.state_of("a"), replica.state.object_count(key(0))),
-        (ObjectState::Deactivated, 1)
-    );
+    assert_eq!(replica.state_of("a"), ObjectState::Deactivated);
+    assert!((500..1200).contains(&replica.state.object_count(key(0))));
     assert!(replica.state.missing_objects(&from, None).any(|it| it.lacks_room));
     replica.run(Command::SetBudget { scope, bytes: None }).expect("set");
     test.exchange();
-    assert_eq!(test.regions[1].state.object_count(key(0)), 2);
+    assert_eq!(test.regions[1].state.object_count(key(0)), 1200);
     assert_eq!(test.regions[1].state.missing_objects(&from, None).count(), 0);
 }
 

@@ -90,8 +90,9 @@ fn print(format: Format, history: &v1::DescribeHistoryResponse, open_conflicts: 
         &closed,
     );
     let text = format!(
-        "These Regions have lost changes. Repeat those that you still want in their Region, and enable the disabled\n\
-         principals there. For old-disks and object, see docs/operate/restore.md#decide-what-is-left-open.\n\
+        "These Regions have lost changes, or have changed a KMIP object while this one did not expect it. Repeat the lost\n\
+         changes that you still want in their Region, and enable the disabled principals there. Of an object, the more\n\
+         restricted state counts: `keyward kmip show` prints it. For each kind, see docs/operate/restore.md#decide-what-is-left-open.\n\
          Then: keyward region dismiss-conflicts {}",
         history.conflict_count
     );

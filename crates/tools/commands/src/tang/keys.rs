@@ -16,14 +16,12 @@ use keyward_terminal::output::{Format, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
 use serde_json::json;
 
-use super::names::{Key, NAME_TAG, keys_of, thumbprint, unknown};
+use super::names::{IMPORT_TAG, Key, NAME_TAG, keys_of, search, thumbprint, unknown};
 use crate::all_regions::region_client;
 use crate::{Request, waiting};
 
 /// The tag that orders the keys which Keyward has generated.
 const NUMBER_TAG: &str = "tang-number";
-/// The tag with the thumbprint of an imported key.
-const IMPORT_TAG: &str = "tang-import";
 const FILES_MAX: usize = 200;
 const REPLICA_WAIT: Duration = Duration::from_secs(150);
 
@@ -74,6 +72,8 @@ pub(super) struct Maker {
     policy: String,
     /// The keys here.
     keys: Vec<Key>,
+    /// The ids of further ones, which are being deleted or were never used.
+    dropped: Vec<String>,
     /// The other Regions that have one of them.
     others: BTreeMap<String, Client>,
 }
@@ -89,8 +89,8 @@ impl Maker {
             {"Sid": "OnlyTheTangServerUsesIt", "Effect": "Deny", "Principal": {"AWS": "*"}, "Action": ["kms:DeriveSharedSecret", "kms:Sign"],
                 "Resource": "*", "Condition": {"ArnNotLike": {"aws:PrincipalArn": format!("{iam}:user/tang/*")}}},
         ]});
-        let (policy, keys, others) = (policy.to_string(), Vec::new(), BTreeMap::new());
-        let mut maker = Self { client, config, format, name, policy, keys, others };
+        let (policy, (keys, dropped, others)) = (policy.to_string(), Default::default());
+        let mut maker = Self { client, config, format, name, policy, keys, dropped, others };
         maker.look().await?;
         match maker.keys.iter().find(|it| it.is(KeyState::Disabled)) {
             Some(key) => {
@@ -105,14 +105,8 @@ impl Maker {
     }
 
     async fn look(&mut self) -> Result<(), Failure> {
-        self.keys = keys_of(&self.client, &self.name).await?;
-        // The backup rule disables a key whose creation has failed.
-        self.keys.retain(|it| {
-            it.is(KeyState::Enabled)
-                || it.is(KeyState::PendingImport)
-                || it.is(KeyState::Disabled) && it.is_served(&self.name)
-        });
-        for key in &self.keys {
+        let mut keys = keys_of(&self.client, &self.name).await?;
+        for key in &keys {
             // Only this Region has no endpoints.
             for replica in
                 key.replicas(&self.client).await?.into_iter().filter(|it| !it.endpoints.is_empty())
@@ -123,6 +117,14 @@ impl Maker {
                 }
             }
         }
+        // The backup rule disables a key whose creation has failed.
+        let dropped = keys.extract_if(.., |it| {
+            !(it.is(KeyState::Enabled)
+                || it.is(KeyState::PendingImport)
+                || it.is(KeyState::Disabled) && it.is_served(&self.name))
+        });
+        self.dropped = dropped.map(|it| it.0.key_id).collect();
+        self.keys = keys;
         Ok(())
     }
 
@@ -192,6 +194,14 @@ impl Maker {
     }
 
     pub async fn import(mut self, files: &[(KeyFile, bool)]) -> Result<(), Failure> {
+        for (file, _) in files {
+            let holders = search(&self.client, &file.point.thumbprints()[0]).await?;
+            // Otherwise its volumes would still open after one of the two names is disabled.
+            if let Some(other) = holders.keys().find(|it| **it != self.name) {
+                return Err(Failure::new(format!("these keys were imported as '{other}' already"))
+                    .next("use that name"));
+            }
+        }
         let mut advertised =
             Role::ALL.map(|role| self.advertised(role).map(|it| it.0.key_id.clone()));
         let mut done = Vec::new();
@@ -216,6 +226,12 @@ impl Maker {
             done.push(file.point);
         }
         self.look().await?;
+        if advertised.contains(&None) {
+            errln!(
+                "warning: these files advertise no pair of keys. To bind new volumes, run `keyward tang rotate {}`",
+                self.name
+            );
+        }
         self.publish(
             advertised.map(|id| self.keys.iter().find(|it| Some(&it.0.key_id) == id.as_ref())),
         )
@@ -271,6 +287,11 @@ impl Maker {
             .filter_map(|(role, key)| Some((role.name().to_owned(), key?)));
         for aliases in [aliases, roles.collect()] {
             for (region, client) in &self.others {
+                // Unlike that of a later call, this error says which Region is away.
+                if let Err(failure) = keys_of(client, &self.name).await {
+                    let next = "if `keyward region status` shows that it is away, run this command again once it is back";
+                    return Err(failure.about(region).next(next));
+                }
                 let set =
                     with_spinner("waiting for another Region", self.set_aliases(client, &aliases))
                         .await;
@@ -282,7 +303,9 @@ impl Maker {
         for (region, client) in &self.others {
             let keys = keys_of(client, &self.name).await?;
             without_material.extend(
-                keys.iter().any(|it| it.is(KeyState::PendingImport)).then_some(region.as_str()),
+                keys.iter()
+                    .any(|it| it.is(KeyState::PendingImport) && it.is_served(&self.name))
+                    .then_some(region.as_str()),
             );
         }
         if !without_material.is_empty() {
@@ -302,6 +325,11 @@ impl Maker {
         Ok(())
     }
 
+    fn knows(&self, other: &Key) -> bool {
+        self.dropped.contains(&other.0.key_id)
+            || self.keys.iter().any(|it| it.0.key_id == other.0.key_id || it.is_import_of(other))
+    }
+
     async fn set_aliases(
         &self,
         client: &Client,
@@ -312,9 +340,10 @@ impl Maker {
         for (end, key) in aliases {
             let (alias_name, target_key_id) = (self.name.alias(end), key.0.key_id.clone());
             match present.iter().find(|it| it.ends(&self.name).any(|it| it == end)) {
-                Some(target) if target.0.key_id == target_key_id => {}
+                // Each Region may have imported the same key by itself.
+                Some(target) if target.0.key_id == target_key_id || target.is_import_of(key) => {}
                 // Otherwise this would take over a name that was added in that Region by itself.
-                Some(target) if self.keys.iter().all(|it| it.0.key_id != target.0.key_id) => {
+                Some(target) if !self.knows(target) => {
                     return Err(Failure::new(format!(
                         "{alias_name} leads to key {}, which this Region lacks",
                         target.0.key_id

@@ -9,7 +9,7 @@ use keyward_client::Client;
 use keyward_model::KeyState;
 use keyward_proto::v1;
 use keyward_tang::{ALIAS_PREFIX, Name, Role};
-use keyward_terminal::output::print_list;
+use keyward_terminal::output::{errln, print_list};
 use keyward_terminal::{ConnectArgs, Failure, row, with_spinner};
 
 use crate::access::all_pages;
@@ -18,6 +18,8 @@ use crate::{Request, waiting};
 
 /// The tag with a key's name. The server's policy tests it.
 pub(super) const NAME_TAG: &str = "tang-name";
+/// The tag with the thumbprint of an imported key.
+pub(super) const IMPORT_TAG: &str = "tang-import";
 /// The length of a thumbprint with SHA-256.
 const THUMBPRINT_CHARS: usize = 43;
 
@@ -31,6 +33,10 @@ impl Key {
 
     pub fn is(&self, state: KeyState) -> bool {
         self.0.key_state.as_deref() == Some(state.name())
+    }
+
+    pub fn is_import_of(&self, other: &Self) -> bool {
+        self.tag(IMPORT_TAG).is_some_and(|it| other.tag(IMPORT_TAG) == Some(it))
     }
 
     pub fn has_role(&self, role: Role) -> bool {
@@ -69,7 +75,10 @@ impl Key {
 }
 
 /// Returns the keys with this text in an alias or in their description, by name.
-async fn search(client: &Client, text: &str) -> Result<BTreeMap<Name, Vec<Key>>, Failure> {
+pub(super) async fn search(
+    client: &Client,
+    text: &str,
+) -> Result<BTreeMap<Name, Vec<Key>>, Failure> {
     let request = Request::new(calls::SearchKeys).with(p::Text, text).with(p::MaxItems, 500_u32);
     let (mut names, found) =
         (BTreeMap::<_, Vec<_>>::new(), all_pages(request, |it| waiting(Box::pin(client.act(it)))));
@@ -220,9 +229,30 @@ pub(super) async fn set_enabled(
         });
         done = with_spinner("waiting for other Regions", join_all(calls)).await;
     }
+    if !enabled && keys.iter().any(|it| it.tag(IMPORT_TAG).is_some()) {
+        reports.extend(unreached(connect, &reports).await);
+    }
     print_reports(
         connect.output,
         &reports,
         "fix what the report names, and run the command again, here or in that Region",
     )
+}
+
+/// Returns the linked Regions that have no replica, but may have imported the same files.
+async fn unreached(connect: &ConnectArgs, reached: &[RegionReport]) -> Vec<RegionReport> {
+    let Ok(status) = async { crate::regions::status(&connect.operator()?, None).await }.await
+    else {
+        errln!(
+            "warning: if other Regions have imported these keys too, disable the name there. Only an operator can see \
+             whether there are any"
+        );
+        return Vec::new();
+    };
+    let result = "not checked: it has no replica, but may have imported the same keys. Disable the name there";
+    let others =
+        status.links.into_iter().filter(|link| reached.iter().all(|it| it.region != link.region));
+    others
+        .map(|link| RegionReport { region: link.region, done: false, result: result.to_owned() })
+        .collect()
 }

@@ -163,11 +163,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn narrow_links_lack_only_the_changes_of_custom_key_stores() {
+    fn narrow_links_lack_only_the_changes_of_custom_key_stores_and_new_kmip_clients() {
         for operation in Operation::ALL {
             let name = operation.name();
             let is_denied = changes_more_than_keys(operation.action());
-            assert_eq!(is_denied, name.ends_with("CustomKeyStore"), "{name}");
+            assert_eq!(
+                is_denied,
+                name.ends_with("CustomKeyStore") || name == "AddKmipClient",
+                "{name}"
+            );
         }
     }
 }
