@@ -11,6 +11,7 @@ from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 from typing import Any
 
+import figures
 from console import report
 
 sys.path.insert(0, str(Path(__file__).resolve().parents[1] / "tests/clients"))
@@ -57,6 +58,7 @@ def main() -> int:
             for title, chosen in [("a name for each", names), ("one name for all", names[:1] * MACHINES)]:
                 unlocks = [tang_support.Unlock(server.address, name, source(at)) for at, name in enumerate(chosen)]
                 met.append(asyncio.run(boot(f"{MACHINES} machines boot at once, {title}", server.address, unlocks)))
+    figures.finish()
     return 0 if all(met) else 1
 
 

@@ -45,7 +45,7 @@ TARGETS_HEADER = """# Performance targets
 Keyward's developers aim for these targets. They are not promises to users. Each verdict is that of the last recorded run,
 and links to its figures. A target is *undecided* if it lies within the interval of that measurement.
 
-Many other figures have a limit that they keep today, so that a [regression](performance.md#how-the-figures-are-measured) fails their benchmark.
+Many other figures have a threshold that today's code meets. Their benchmark fails if a [regression](performance.md#how-the-figures-are-measured) crosses it.
 """
 
 
@@ -188,6 +188,18 @@ BENCHMARKS = [
     ),
     Benchmark("s3", "S3 with SSE-KMS", "Throughput is compared with no encryption.", ["make", "bench-s3"]),
     region("kubernetes", "Kubernetes plugin", "Decrypt on three nodes, 1,000 calls a second at random times."),
+    Benchmark(
+        "kmip",
+        "KMIP",
+        "A server's CPU time with one request in flight, compared with PyKMIP's server and with Decrypt over gRPC.",
+        ["make", "bench-kmip"],
+    ),
+    Benchmark(
+        "tang",
+        "Tang",
+        "One Tang server and three nodes share the cores with the clients. Each machine has its own address, and asks once.",
+        ["make", "bench-tang"],
+    ),
     Benchmark(
         "console",
         "The web console",

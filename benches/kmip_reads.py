@@ -9,6 +9,7 @@ from collections.abc import Callable
 from pathlib import Path
 from typing import Any
 
+import figures
 from console import report, send_all
 from pods import cpu_seconds, resident_bytes
 
@@ -101,6 +102,7 @@ def main() -> None:
         regions.restart()
         size = (resident_bytes(node_pid(site)) - empty) / (FEW + MANY)
         verdicts.append(report("memory for an object, after a restart", f"{size:.0f} bytes", "1000", size < 1000))
+    figures.finish()
     if not all(verdicts):
         sys.exit("error: a limit is not met")
 

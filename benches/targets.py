@@ -63,7 +63,7 @@ TARGETS = [
     Target(
         "strain",
         "Sign with RSA_2048 at three times capacity",
-        "When callers ask for three times the RSA signatures that a node can make, it still delivers 80% of those.",
+        "When callers ask for three times the RSA signatures that a node can make, it still delivers 80% of its capacity.",
     ),
     Target(
         "noisy",

@@ -185,7 +185,8 @@ impl Operator {
         for object in &self.oracle.objects {
             let mut states = Vec::new();
             for at in (0..REGIONS).filter(|at| self.regions.has_key(*at, object.key)) {
-                states.push(self.regions.object_state(at, object).await);
+                // A key that has returned closed shows nothing until the end of the run.
+                states.extend(self.regions.object_state(at, object).await);
             }
             if states.iter().any(|state| *state != states[0]) {
                 differences.push(format!("{object:?} is {states:?}"));
