@@ -9,15 +9,18 @@ from support import TIMEOUT_SECONDS, wait_until
 from test_all_calls import ACTIONS, DECLARATIONS, LISTS, MEMBERS, OPERATIONS, PARAMETERS, WithCertificate
 
 IAM_CHANGES = set(re.findall(r"iam:(\w+)\(.*\n.*H::Write", DECLARATIONS))
+PLANTED = set()
 KMS_READS = re.compile("Describe|List|Get")
 
 
 def mark(label):
+    PLANTED.add(label.lower())
     return f"zq{label.lower()}qz"
 
 
 def marks_in(text):
-    return set(re.findall(r"zq([a-z0-9]+?)qz", text.lower()))
+    """A random secret can look like a mark, so only planted ones count."""
+    return PLANTED.intersection(re.findall(r"(?=zq([a-z0-9]+?)qz)", text.lower()))
 
 
 def marked_policy(owner, *statements):
