@@ -362,7 +362,8 @@ def test_any_leader_continues_after_a_kill_and_ends_the_sessions(binary, tmp_pat
             leader.process.send_signal(signal.SIGKILL)
             command.kill()
         leader.process.wait()
-        wait_until(lambda: str(leader.number) in column(status(operator)["OpenSteps"], "For"))
+        # If the leader has just added the new domain key, only it has a copy, and the step names another node.
+        wait_until(lambda: any(column(status(operator)["OpenSteps"], "For")))
         for node in region.nodes:
             node.process.kill()
             node.process.wait()
