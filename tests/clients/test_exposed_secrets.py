@@ -362,8 +362,9 @@ def test_any_leader_continues_after_a_kill_and_ends_the_sessions(binary, tmp_pat
             leader.process.send_signal(signal.SIGKILL)
             command.kill()
         leader.process.wait()
-        # If the leader has just added the new domain key, only it has a copy, and the step names another node.
-        wait_until(lambda: any(column(status(operator)["OpenSteps"], "For")))
+        # The dead leader either lacks the new domain key, or is the only node that has it.
+        advice = wait_until(lambda: re.findall(r"cluster remove (\d)", str(status(operator)["OpenSteps"])))
+        assert set(advice) == {str(region.nodes.index(leader) + 1)}
         for node in region.nodes:
             node.process.kill()
             node.process.wait()

@@ -42,7 +42,7 @@ impl Handlers {
         call: OperatorCall,
     ) -> Handled<v1::GetSecretReplacementResponse> {
         Ok(v1::GetSecretReplacementResponse {
-            last: self.kms.secrets.status(&call).map(replacement),
+            last: self.kms.secrets.status(&call).await.map(replacement),
         })
     }
 

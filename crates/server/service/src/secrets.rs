@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_model::{ErrorCode, KmsError};
+use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::NodeEnv;
 use keyward_state::{
     Command, DeletionSecret, NewSecrets, RegionKey, RegionVersion, ReplacementProgress,
@@ -61,20 +61,24 @@ impl<E: NodeEnv> Secrets<E> {
         // The replacement belongs to the history that a recovery begins, without the lost nodes.
         self.host.until_recovered(call.deadline).await?;
         // The new domain key would wait for such a node, while the Region has no recovery key.
-        for member in self.host.node.members() {
-            if self.host.node.status_of(&member, MEMBER_TIMEOUT).await.is_none() {
-                let node = member.node;
-                return Err(invalid_state(format!(
-                    "node {node} does not respond, and nothing was changed. Every member gets the \
-                     new secrets: start that node, or remove it (`keyward cluster remove {node}`)"
-                )));
-            }
+        if let Some(node) = self.silent_members().await.first() {
+            return Err(invalid_state(format!(
+                "node {node} does not respond, and nothing was changed. Every member gets the \
+                 new secrets: start that node, or remove it (`keyward cluster remove {node}`)"
+            )));
         }
         let begin = Command::Secrets(Box::new(SecretsCommand::Begin { number }));
         self.host.change(call.deadline, begin).await?;
         tracing::warn!(by = %call.caller.principal, number,
             "replacing the Region's secrets; it has no recovery key until an operator sets one");
         Ok(())
+    }
+
+    async fn silent_members(&self) -> Vec<NodeId> {
+        let answers = self.host.node.members().into_iter().map(|member| async move {
+            self.host.node.status_of(&member, MEMBER_TIMEOUT).await.is_none().then_some(member.node)
+        });
+        futures_util::future::join_all(answers).await.into_iter().flatten().collect()
     }
 
     /// Takes the next step of an open replacement, as the leader.

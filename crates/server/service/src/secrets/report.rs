@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_authority::fingerprint;
-use keyward_model::{KmsError, key_arn};
+use keyward_model::{KmsError, NodeId, key_arn};
 use keyward_raft::NodeEnv;
 use keyward_state::{RegionFacts, ReplacementStep, SecretReplacement, State};
 
@@ -59,9 +59,15 @@ impl ExposedSecret {
     }
 }
 
-fn describe(step: &ReplacementStep) -> OpenStep {
-    let waits_for = |node| {
-        format!("waits for node {node}: start it, or remove it (`keyward cluster remove {node}`)")
+/// Only a node in `silent` gets the advice to remove it.
+fn describe(step: &ReplacementStep, silent: &[NodeId]) -> OpenStep {
+    let waits_for = |node| match silent.contains(node) {
+        true => format!(
+            "waits for node {node}: start it, or remove it (`keyward cluster remove {node}`)"
+        ),
+        false => {
+            format!("node {node} runs, and takes this step by itself. If this lasts, read its log")
+        }
     };
     let (name, subject, is_automatic, next) = match step {
         ReplacementStep::DomainKey(None) => {
@@ -149,13 +155,28 @@ fn exposed(state: &State, facts: &RegionFacts, row: &SecretReplacement) -> Vec<E
 
 impl<E: NodeEnv> Secrets<E> {
     /// Returns the last replacement, if there was one.
-    #[must_use]
-    pub fn status(&self, call: &OperatorCall) -> Option<ReplacementStatus> {
+    pub async fn status(&self, call: &OperatorCall) -> Option<ReplacementStatus> {
         let replacement = call.state.secret_replacement().clone()?;
+        let mut steps = replacement.open_steps(&call.state);
+        let names_node = |it: &ReplacementStep| {
+            matches!(it, ReplacementStep::DomainKey(Some(_)) | ReplacementStep::NodeCertificate(_))
+        };
+        let silent =
+            if steps.iter().any(names_node) { self.silent_members().await } else { Vec::new() };
+        // The nodes that lack the new domain key cannot fetch it while all that have it are silent.
+        let copies = replacement.new_domain_key(&call.state).map(|it| it.sealed.copies.as_slice());
+        let roots =
+            copies.unwrap_or_default().iter().filter_map(|it| call.state.roots.get(&it.root));
+        let holders = Vec::from_iter(roots.map(|it| it.node));
+        if let Some(ReplacementStep::DomainKey(node @ Some(_))) = steps.first_mut()
+            && holders.iter().all(|it| silent.contains(it))
+        {
+            *node = holders.first().copied().or(*node);
+        }
         Some(ReplacementStatus {
             is_of_earlier_history: replacement.history != call.state.history_id()
                 || self.host.node.is_recovering(),
-            steps: replacement.open_steps(&call.state).iter().map(describe).collect(),
+            steps: steps.iter().map(|it| describe(it, &silent)).collect(),
             replacement,
         })
     }
