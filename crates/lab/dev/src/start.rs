@@ -132,7 +132,7 @@ impl Start {
         let dev_region = &self.regions[0];
         let (took, node) = (RealEnv.boot_now() - self.began, dev_region.first_member());
         print_status(&format!(
-            "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}\n  health  \
+            "Region {} is up: {} node(s), ready in {:.1} s\n  gRPC    {}\n  AWS     {}{}{}\n  health  \
          http://{}/readyz\n\n{consoles}In another terminal:\n  eval \"$(keyward dev env --data {})\"\n  \
          keyward profile save dev-{0}       then --profile selects this Region\n  \
          keyward key create --alias alias/demo\n  aws kms list-aliases\n\nCtrl-C stops it; the \
@@ -143,6 +143,7 @@ impl Start {
             dev_region.endpoints().join(" "),
             dev_region.aws_endpoint(node),
             s3.url(&dev_region.config).map(|url| format!("\n  S3      {url}")).unwrap_or_default(),
+            dev_region.kmip_endpoint().map(|it| format!("\n  KMIP    {it}")).unwrap_or_default(),
             dev_region.observe_endpoint(node),
             dev_region.directory.display(),
         ));
@@ -159,10 +160,11 @@ impl Start {
         );
         for dev_region in &self.regions {
             text.push_str(&format!(
-                "  {:16} {}{}\n",
+                "  {:16} {}{}{}\n",
                 dev_region.config.region,
                 dev_region.endpoints().join(" "),
-                s3.url(&dev_region.config).map(|url| format!("  S3 {url}")).unwrap_or_default()
+                s3.url(&dev_region.config).map(|url| format!("  S3 {url}")).unwrap_or_default(),
+                dev_region.kmip_endpoint().map(|it| format!("  KMIP {it}")).unwrap_or_default()
             ));
         }
         text.push_str(&format!(
