@@ -210,6 +210,10 @@ def test_volumes_of_debians_tang_and_new_ones_open_in_two_regions_until_both_blo
             assert (imported["Thumbprint"], imported["Keys"]) == (thumbprint(signer), 4)
         assert f"import` in {OTHER_REGION}" in here.run(f"tang replicate old {OTHER_REGION}").stderr
         assert listed(there, "old")["State"] == "PendingImport"
+        here("tang disable old")
+        assert listed(there, "old")["State"] == "Disabled"
+        assert "is disabled" in there.fails(f"tang import old {keys}", status=1)
+        here("tang enable old")
         there(f"tang import old {keys}")
 
         def opened(site):
@@ -229,22 +233,29 @@ def test_volumes_of_debians_tang_and_new_ones_open_in_two_regions_until_both_blo
         assert opened(there) == [False] * 3
 
 
-def test_keys_that_each_region_has_imported_by_itself_are_not_overlooked(binary, tmp_path):
+@pytest.mark.parametrize("other_name", ["old", "renamed"])
+def test_keys_that_each_region_has_imported_by_itself_are_not_overlooked(binary, tmp_path, other_name):
     with Regions(binary) as regions:
         here, there = (Site(regions, it) for it in [REGION, OTHER_REGION])
         keys = write_key_files(tmp_path / "keys")
-        for site in [here, there]:
-            site(f"tang import old {keys}")
+        here(f"tang import old {keys}")
         assert "as 'old' already" in here.fails(f"tang import twice {keys}", status=1)
-        assert f"have not applied the change: {OTHER_REGION}" in here.fails("tang disable old", status=1)
+        assert here("tang disable old")["Regions"][1]["Report"] == "has none of these keys"
+        here("tang enable old")
+        there(f"tang import {other_name} {keys}")
+        there("tang add bystander")
+        for command, state in [("disable", "Disabled"), ("enable", "Enabled")]:
+            here(f"tang {command} old")
+            assert [listed(there, it)["State"] for it in [other_name, "bystander"]] == [state, "Enabled"]
         administrator = here.new_user()
         here(f"policy attach KeywardKeyAdministrator {administrator.user}")
-        assert "disable the name there" in administrator.run("tang disable old").stderr
-        administrator("tang enable old")
-        administrator(f"tang replicate old {OTHER_REGION}")
-        assert listed(there, "old")["State"] == "Enabled"
-        here("tang disable old")
-        assert listed(there, "old")["State"] == "Disabled"
+        wait_until(lambda: administrator.run("tang disable old", status=None).returncode == 0)
+        assert listed(there, other_name)["State"] == "Disabled"
+        here("tang enable old")
+        regions.fault("down", OTHER_REGION)
+        wait_until(lambda: not regions.is_listening(OTHER_REGION))
+        assert f"have not applied the change: {OTHER_REGION}" in administrator.fails("tang disable old", status=1)
+        assert listed(here, "old")["State"] == "Disabled"
 
 
 def test_a_rotation_replaces_a_key_that_is_being_deleted(site):

@@ -1,5 +1,6 @@
-//! `keyward tang`. `tang/names.rs` finds the keys of names, and `tang/keys.rs` makes them.
+//! `keyward tang`. `tang/names.rs` finds the keys of names, `tang/keys.rs` makes them, and `tang/blocking.rs` disables them.
 
+mod blocking;
 mod keys;
 mod names;
 
@@ -111,8 +112,8 @@ impl TangCommand {
         match self {
             Self::Serve(args) => args.run(connect).await,
             Self::List => names::list(connect).await,
-            Self::Disable { name } => names::set_enabled(connect, &name, false).await,
-            Self::Enable { name } => names::set_enabled(connect, &name, true).await,
+            Self::Disable { name } => blocking::set_enabled(connect, &name, false).await,
+            Self::Enable { name } => blocking::set_enabled(connect, &name, true).await,
             Self::Add { name } => Maker::new(connect, name).await?.add().await,
             Self::Rotate { name } => Maker::new(connect, name).await?.rotate().await,
             Self::Replicate { name, region } => {

@@ -2,9 +2,9 @@
 
 use keyward_api::{
     GetKeyReplicationStatusRequest, GetKeyReplicationStatusResponse, KeyMetadata, KeyReplica,
-    MultiRegionConfiguration, MultiRegionKey, ReplicateKeyRequest, ReplicateKeyResponse, Request,
-    UpdatePrimaryRegionRequest, UpdatePrimaryRegionResponse, WaitForChangeRequest,
-    WaitForChangeResponse, date,
+    MultiRegionConfiguration, MultiRegionKey, RegionsWithoutKey, ReplicateKeyRequest,
+    ReplicateKeyResponse, Request, UpdatePrimaryRegionRequest, UpdatePrimaryRegionResponse,
+    WaitForChangeRequest, WaitForChangeResponse, date,
 };
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Region, key_arn};
 use keyward_raft::NodeEnv;
@@ -126,7 +126,16 @@ impl<E: NodeEnv> Keys<E> {
             }
         };
         let regions = here.related.iter().map(|(region, r)| replica(region, r.initial.is_some()));
+        let others = ctx.state.peer_regions().filter(|it| !here.related.contains_key(&it.region));
+        let others = others.map(|peer| KeyReplica {
+            region: peer.region.to_string(),
+            endpoints: peer.endpoints.clone(),
+            ca_certificate: peer.ca_certificate.clone(),
+            ..KeyReplica::default()
+        });
+        let is_partner = ctx.requester.narrow_links().next().is_some();
         Ok(GetKeyReplicationStatusResponse {
+            other_links: (!is_partner).then(|| RegionsWithoutKey { regions: others.collect() }),
             key_id: permitted.arn.as_str().to_owned(),
             epoch: here.version.epoch.number,
             primary_region: here.version.epoch.region.to_string(),

@@ -92,7 +92,7 @@ impl Maker {
         let (policy, (keys, dropped, others)) = (policy.to_string(), Default::default());
         let mut maker = Self { client, config, format, name, policy, keys, dropped, others };
         maker.look().await?;
-        match maker.keys.iter().find(|it| it.is(KeyState::Disabled)) {
+        match maker.keys.iter().find(|it| it.is_blocked()) {
             Some(key) => {
                 Err(Failure::new(format!("key {} of '{}' is disabled", key.0.key_id, maker.name))
                     .next(format!(

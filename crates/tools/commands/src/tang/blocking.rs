@@ -1,0 +1,178 @@
+//! Blocks a name in every Region that may have its keys, and undoes that.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use futures_util::future::join_all;
+use keyward_client::Client;
+use keyward_model::KeyState;
+use keyward_proto::v1;
+use keyward_tang::{ALIAS_PREFIX, Name};
+use keyward_terminal::{ConnectArgs, Failure, with_spinner};
+
+use super::names::{BLOCK_TAG, IMPORT_TAG, Key, keys_of, search, unknown};
+use crate::all_regions::{self, RegionReport, print_reports, region_client};
+
+/// What to switch in one Region.
+#[derive(Default)]
+struct Wanted {
+    /// Whether the Region has keys of the name. Otherwise a name that is spelled the same is another one.
+    has_name: bool,
+    /// Replicas, which may have no alias there yet.
+    ids: BTreeSet<String>,
+    /// Thumbprints of imported keys. The Region may have imported them by itself, under any name.
+    imports: BTreeSet<String>,
+}
+
+/// What has happened in one Region.
+#[derive(Default)]
+struct Switched {
+    has_keys: bool,
+    failures: Vec<String>,
+    /// The Regions to which its keys lead.
+    next: BTreeMap<String, (v1::KeyReplica, Wanted)>,
+}
+
+impl Switched {
+    fn failed(why: String) -> Self {
+        Self { failures: vec![why], ..Self::default() }
+    }
+
+    fn wanted_in(&mut self, region: v1::KeyReplica) -> &mut Wanted {
+        &mut self.next.entry(region.region.clone()).or_insert((region, Wanted::default())).1
+    }
+
+    fn follow(&mut self, key: &Key, status: v1::GetKeyReplicationStatusResponse) {
+        let (id, import) = (&key.0.key_id, key.tag(IMPORT_TAG).map(str::to_owned));
+        for replica in status.regions {
+            let wanted = self.wanted_in(replica);
+            wanted.has_name = true;
+            wanted.ids.insert(id.clone());
+            wanted.imports.extend(import.clone());
+        }
+        match (import, status.other_links) {
+            (None, _) => {}
+            (Some(import), Some(links)) => {
+                for link in links.regions {
+                    self.wanted_in(link).imports.insert(import.clone());
+                }
+            }
+            (Some(_), None) => self.failures.push(format!(
+                "linked Regions may have imported {id} too, and you cannot see them from here"
+            )),
+        }
+    }
+}
+
+async fn find(client: &Client, name: &Name, wanted: &Wanted) -> Result<Vec<Key>, Failure> {
+    let text = if wanted.imports.is_empty() { name.alias("") } else { ALIAS_PREFIX.to_owned() };
+    let is_import = |it: &Key| it.tag(IMPORT_TAG).is_some_and(|it| wanted.imports.contains(it));
+    let mut found = Vec::new();
+    for (own, keys) in search(client, &text).await? {
+        if wanted.has_name && own == *name || keys.iter().any(is_import) {
+            let counts = |it: &Key| {
+                it.is_served(&own)
+                    || it.tag(IMPORT_TAG).is_some()
+                    || wanted.ids.contains(&it.0.key_id)
+            };
+            found.extend(keys.into_iter().filter(counts));
+        }
+    }
+    Ok(found)
+}
+
+async fn switch_key(client: &Client, key: &Key, enabled: bool) -> Result<(), String> {
+    let (key_id, tag_key) = (key.0.key_id.clone(), BLOCK_TAG.to_owned());
+    if key.is(KeyState::PendingDeletion) || key.is(KeyState::PendingReplicaDeletion) {
+        // It is disabled if its deletion is cancelled.
+        return Ok(());
+    }
+    if !key.is(KeyState::PendingImport) {
+        all_regions::set_enabled(client, &key_id, enabled).await?;
+    }
+    let tagged = match (enabled, key.tag(BLOCK_TAG)) {
+        (false, None) if key.is(KeyState::PendingImport) => {
+            let tags = vec![v1::Tag { tag_key, tag_value: "true".to_owned() }];
+            client.call(v1::TagResourceRequest { key_id, tags }).await.map(drop)
+        }
+        (true, Some(_)) => client
+            .call(v1::UntagResourceRequest { key_id, tag_keys: vec![tag_key] })
+            .await
+            .map(drop),
+        _ => Ok(()),
+    };
+    tagged.map_err(|error| error.to_string())
+}
+
+async fn switch(client: &Client, name: &Name, wanted: Wanted, enabled: bool) -> Switched {
+    let keys = match find(client, name, &wanted).await {
+        Ok(keys) => keys,
+        Err(failure) => return Switched::failed(failure.message().to_owned()),
+    };
+    let mut done =
+        Switched { has_keys: wanted.has_name || !keys.is_empty(), ..Switched::default() };
+    for key in &keys {
+        let failure = switch_key(client, key, enabled).await.err();
+        done.failures.extend(failure.map(|why| format!("{}: {why}", key.0.key_id)));
+    }
+    for id in wanted.ids.iter().filter(|id| keys.iter().all(|it| it.0.key_id != **id)) {
+        let failure = all_regions::set_enabled(client, id, enabled).await.err();
+        done.failures.extend(failure.map(|why| format!("{id}: {why}")));
+    }
+    for key in &keys {
+        match key.replication(client).await {
+            Ok(status) => done.follow(key, status),
+            Err(failure) => done.failures.push(format!(
+                "the Regions of {} are unknown: {}",
+                key.0.key_id,
+                failure.message()
+            )),
+        }
+    }
+    done
+}
+
+pub(super) async fn set_enabled(
+    connect: &ConnectArgs,
+    name: &Name,
+    enabled: bool,
+) -> Result<(), Failure> {
+    let (client, config) = (connect.client()?, &connect.config()?);
+    let keys = keys_of(&client, name).await?;
+    let own =
+        keys.first().and_then(|it| it.0.key_arn.split(':').nth(3)).ok_or_else(|| unknown(name))?;
+    let here = Wanted { has_name: true, ..Wanted::default() };
+    let mut done = vec![(own.to_owned(), switch(&client, name, here, enabled).await)];
+    let mut reports = Vec::<RegionReport>::new();
+    // Another Region can have keys of the name that are unknown here, and further Regions for them.
+    while !done.is_empty() {
+        let mut further = Switched::default();
+        for (region, Switched { has_keys, failures, next }) in done {
+            let result = match (failures.is_empty(), has_keys, enabled) {
+                (false, ..) => failures.join("; "),
+                (true, false, _) => "has none of these keys".to_owned(),
+                (true, true, true) => "enabled, on every node".to_owned(),
+                (true, true, false) => "disabled: every node rejects it".to_owned(),
+            };
+            reports.push(RegionReport { region, done: failures.is_empty(), result });
+            for (place, more) in next.into_values() {
+                let wanted = further.wanted_in(place);
+                wanted.has_name |= more.has_name;
+                wanted.ids.extend(more.ids);
+                wanted.imports.extend(more.imports);
+            }
+        }
+        further.next.retain(|region, _| reports.iter().all(|it| it.region != *region));
+        let calls = further.next.into_iter().map(|(region, (place, wanted))| async move {
+            match region_client(config, &place) {
+                Ok(other) => (region, switch(&other, name, wanted, enabled).await),
+                Err(why) => (region, Switched::failed(why)),
+            }
+        });
+        done = with_spinner("waiting for other Regions", join_all(calls)).await;
+    }
+    print_reports(
+        connect.output,
+        &reports,
+        "fix what the report names, and run the command again, here or in that Region",
+    )
+}
