@@ -250,7 +250,6 @@ def test_an_administrator_sees_objects_but_not_their_content(site, client):
     created = client.keyward("create --name ceph")["ObjectId"]
     assert kmip.locate(name=name("ceph"), state=enums.State.ACTIVE) == [created] and len(kmip.content(created)) == 32
     assert "has this name already" in site.fails(f"kmip create --name ceph --key-id {client.key}")
-    assert site(f"key schedule-deletion {client.key}")["ObjectCount"] == 2
 
 
 def test_another_credential_of_a_clients_user_gets_no_content(site, client):

@@ -55,6 +55,24 @@ def test_no_request_to_another_node_fails_while_the_leader_is_killed(binary):
         assert {it: kmip.content(it) for it in kmip.locate()} == made
 
 
+def test_scheduling_a_deletion_shows_the_objects_and_the_last_uses_on_all_nodes_also_before_a_crash(binary):
+    with Regions(binary, "--kmip", "--nodes=3", names=[REGION]) as regions:
+        site = Site(regions, REGION)
+        client = Client(site)
+        ids = {it: client.keyward(f"create --name {it}")["ObjectId"] for it in ["early", "late", "described", "idle"]}
+        client.connect(endpoint_of(client, 2)).content(ids["early"])
+        assert "Digest" in client.connect().attributes(ids["described"])
+        kill_all(site)
+        regions.advance_clock(days=2)
+        cipher = {"block_cipher_mode": enums.BlockCipherMode.GCM, "random_iv": True}
+        client.connect(endpoint_of(client, 3))("encrypt", ids["late"], cryptographic_parameters=cipher, data=b"text")
+        shown = site(f"key schedule-deletion {client.key}")
+        uses = {it["Name"]: it["LastUsedDate"] for it in shown["Objects"]}
+        assert (shown["ObjectCount"], uses["described"], uses["idle"]) == (4, None, None)
+        assert uses["early"][:10] < uses["late"][:10] and uses["late"] <= shown["LastUsedDate"]
+        assert client.keyward(f"show {ids['early']}")["LastUsedDate"] == uses["early"]
+
+
 def test_a_restore_to_an_earlier_time_keeps_later_objects_and_revocations(binary, tmp_path):
     with protected(binary, tmp_path, "--kmip") as site:
         client = Client(site, directory=tmp_path)

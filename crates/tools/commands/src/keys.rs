@@ -486,11 +486,10 @@ pub async fn key(
             if let Some(count) = response.object_count {
                 let last_use = response.last_used_date.map(|at| date(Some(&at)));
                 shown.add(fields![ObjectCount = count, LastUsedDate = last_use]);
-                keyward_terminal::errln!(
-                    "warning: the key's KMIP objects are deleted with it: see `keyward kmip list`"
-                );
+                super::kmip::show_with_objects(client, format, response.key_id, shown).await;
+            } else {
+                print_fields(format, &shown);
             }
-            print_fields(format, &shown);
         }
         KeyCommand::CancelDeletion { key_id } => {
             waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;

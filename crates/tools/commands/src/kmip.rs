@@ -13,8 +13,10 @@ use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_kmip::{Attribute, Fields, Tag, Value};
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
-use keyward_terminal::{ConnectArgs, Exit, Failure, fields, row};
+use keyward_terminal::output::{
+    Format, date, errln, outln, print_done, print_fields, print_list, print_rows,
+};
+use keyward_terminal::{Columns, ConnectArgs, Exit, Failure, Row, fields, row};
 use prost_types::Timestamp;
 
 use crate::waiting;
@@ -48,7 +50,7 @@ pub enum KmipCommand {
         #[arg(long)]
         not_extractable: bool,
     },
-    /// List the objects of a key
+    /// List the objects of a key, with their last uses
     #[command(after_help = "Example:\n  keyward kmip list --key-id alias/storage")]
     List {
         #[command(flatten)]
@@ -207,6 +209,23 @@ async fn create(
     Ok(())
 }
 
+fn object_row(format: Format, it: &v1::ObjectMetadata) -> Row<impl Columns + use<>> {
+    row![
+        ObjectId = it.object_id,
+        Name = attributes(it).get("Name").map(|name| match format {
+            Format::Table => format!("{name:.80}"),
+            Format::Json => name.clone(),
+        }),
+        ObjectType = it.object_type,
+        Algorithm = algorithm(it),
+        Length = it.length,
+        State = it.state,
+        CreationDate = optional_date(it.creation_date),
+        LastUsedDate = optional_date(it.last_used_date),
+        PurgeDate = optional_date(it.purge_date)
+    ]
+}
+
 async fn list(
     client: &Client,
     format: Format,
@@ -216,27 +235,43 @@ async fn list(
     loop {
         let page =
             waiting(client.call(v1::ListObjectsRequest { marker, ..search.clone() })).await?;
-        rows.extend(page.objects.iter().map(|it| {
-            row![
-                ObjectId = it.object_id,
-                Name = attributes(it).get("Name").map(|name| match format {
-                    Format::Table => format!("{name:.80}"),
-                    Format::Json => name.clone(),
-                }),
-                ObjectType = it.object_type,
-                Algorithm = algorithm(it),
-                Length = it.length,
-                State = it.state,
-                CreationDate = optional_date(it.creation_date),
-                PurgeDate = optional_date(it.purge_date)
-            ]
-        }));
+        rows.extend(page.objects.iter().map(|it| object_row(format, it)));
         marker = page.next_marker;
         if marker.is_none() {
             print_list(format, "Objects", &rows);
             return Ok(());
         }
     }
+}
+
+/// Prints the scheduled deletion of a key that has objects, with the first page of them.
+pub(crate) async fn show_with_objects(
+    client: &Client,
+    format: Format,
+    key_id: String,
+    mut shown: keyward_terminal::Fields,
+) {
+    let listed = waiting(client.call(search(key_id.clone(), None))).await;
+    let rest = match &listed {
+        Ok(page) if page.truncated => format!(
+            ". These are the first {}: `keyward kmip list --key-id {key_id}` shows all",
+            page.objects.len()
+        ),
+        Ok(_) => String::new(),
+        Err(error) => format!(", and cannot be listed: {}", error.message),
+    };
+    let rows = listed
+        .ok()
+        .map(|page| Vec::from_iter(page.objects.iter().map(|it| object_row(format, it))));
+    if format == Format::Json {
+        shown.add(fields![Objects = rows]);
+    }
+    print_fields(format, &shown);
+    if let (Format::Table, Some(rows)) = (format, rows) {
+        outln!("");
+        print_rows(&rows);
+    }
+    errln!("warning: the key's KMIP objects are deleted with it{rest}");
 }
 
 fn show(format: Format, it: &v1::ObjectMetadata) {
@@ -252,6 +287,7 @@ fn show(format: Format, it: &v1::ObjectMetadata) {
         Generated = it.generated,
         CreationDate = optional_date(it.creation_date),
         LastChangeDate = optional_date(it.last_change_date),
+        LastUsedDate = optional_date(it.last_used_date),
         ActivationDate = optional_date(it.activation_date),
         ProcessStartDate = optional_date(it.process_start_date),
         ProtectStopDate = optional_date(it.protect_stop_date),

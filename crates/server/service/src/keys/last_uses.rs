@@ -1,10 +1,11 @@
-//! The last use of each key, for GetKeyLastUsage and `kms:TrailingDaysWithoutKeyUsage`.
+//! The last use of each key, for GetKeyLastUsage and `kms:TrailingDaysWithoutKeyUsage`, and that of each object.
 //!
 //! Each node remembers the last uses that it served, and reports them to the leader every minute.
 //! So no call writes a Raft entry. The first use of an idle key is reported within seconds, since it
 //! matters most if the node is lost. After a crash, `lost_uses.rs` finds the rest in the audit trail.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
@@ -12,7 +13,7 @@ use keyward_api::{GetKeyLastUsageRequest, GetKeyLastUsageResponse, KeyLastUsageD
 use keyward_model::{ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_raft::Member;
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, KeyUse, State};
+use keyward_state::{Command, KeyUse, Object, ObjectCommand, ObjectUse, State};
 use parking_lot::Mutex;
 
 use super::Keys;
@@ -24,6 +25,8 @@ use crate::messages::{AppRequest, AppResponse};
 /// The number of maps, each with its own lock. So calls with different keys rarely wait for each
 /// other.
 const SHARDS: usize = 64;
+/// Fewer than uses of keys, because the id of an object can be long.
+const OBJECT_USES_PER_COMMAND: usize = USES_PER_COMMAND / 4;
 /// Time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 /// A key is idle if its last reported use, or its creation, is this long ago.
@@ -33,9 +36,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often a requested report looks whether the audit trail has been read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
+type ObjectShard = Mutex<BTreeMap<(KeyId, Arc<str>), Timestamp>>;
+
 /// The last uses that this node served and has not reported yet.
 pub(crate) struct KeyUses {
     shards: [Mutex<BTreeMap<KeyId, KeyUse>>; SHARDS],
+    object_shards: [ObjectShard; SHARDS],
     /// When the next report is due, in seconds of boot time.
     next_report: AtomicU64,
     /// Held during a report, whose uses are neither here nor in the state.
@@ -48,6 +54,7 @@ impl Default for KeyUses {
     fn default() -> Self {
         Self {
             shards: std::array::from_fn(|_| Mutex::default()),
+            object_shards: std::array::from_fn(|_| Mutex::default()),
             next_report: AtomicU64::new(0),
             reporting: Default::default(),
             is_recovering: AtomicBool::new(false),
@@ -80,6 +87,21 @@ impl KeyUses {
         self.shards.iter().flat_map(|shard| std::mem::take(&mut *shard.lock())).collect()
     }
 
+    fn object_shard(&self, key: &KeyId) -> &ObjectShard {
+        &self.object_shards[usize::from(key.bytes()[15]) % SHARDS]
+    }
+
+    fn record_object(&self, ObjectUse { key, id, at }: ObjectUse) {
+        let mut shard = self.object_shard(&key).lock();
+        let last = shard.entry((key, id)).or_insert(at);
+        *last = at.max(*last);
+    }
+
+    fn take_objects(&self) -> Vec<ObjectUse> {
+        let all = self.object_shards.iter().flat_map(|shard| std::mem::take(&mut *shard.lock()));
+        all.map(|((key, id), at)| ObjectUse { key, id, at }).collect()
+    }
+
     /// Makes the next report due within a second.
     fn hurry(&self, now: Duration) {
         self.next_report.fetch_min(now.as_secs() + 1, Ordering::Relaxed);
@@ -101,6 +123,7 @@ impl KeyUses {
 struct Unreported<'a> {
     of: &'a KeyUses,
     uses: Vec<(KeyId, KeyUse)>,
+    objects: Vec<ObjectUse>,
 }
 
 impl Drop for Unreported<'_> {
@@ -108,6 +131,7 @@ impl Drop for Unreported<'_> {
         for (key, used) in &self.uses {
             self.of.record(*key, *used);
         }
+        self.objects.drain(..).for_each(|used| self.of.record_object(used));
     }
 }
 
@@ -150,7 +174,15 @@ impl<E: NodeEnv> Keys<E> {
         let turn = self.key_uses.reporting.lock();
         let turn = self.host.env().timeout(self.host.remaining(deadline), turn).await;
         let _turn = turn.ok_or_else(not_reported)?;
-        let mut left = Unreported { of: &self.key_uses, uses: self.key_uses.take() };
+        let of = &self.key_uses;
+        let mut left = Unreported { of, uses: of.take(), objects: of.take_objects() };
+        // Objects come first: `lost_uses.rs` takes a reported use of a key as proof that all earlier uses were reported.
+        while !left.objects.is_empty() {
+            let first = left.objects.len().saturating_sub(OBJECT_USES_PER_COMMAND);
+            let command = ObjectCommand::RecordUses(left.objects[first..].to_vec());
+            self.host.change(deadline, command.into()).await?;
+            left.objects.truncate(first);
+        }
         while !left.uses.is_empty() {
             let first = left.uses.len().saturating_sub(USES_PER_COMMAND);
             let command = Command::RecordKeyUses { uses: left.uses[first..].to_vec() };
@@ -202,6 +234,18 @@ impl<E: NodeEnv> Keys<E> {
         }
     }
 
+    /// Like [`Self::last_use`], for an object.
+    pub(crate) fn last_object_use(&self, state: &State, object: &Object) -> Option<Timestamp> {
+        let row = (object.key, Arc::clone(&object.id));
+        let own = self.key_uses.object_shard(&object.key).lock().get(&row).copied();
+        state.object_use(object).max(own)
+    }
+
+    /// Remembers a use of an object.
+    pub(crate) fn record_object_use(&self, object: &Object, at: Timestamp) {
+        self.key_uses.record_object(ObjectUse { key: object.key, id: Arc::clone(&object.id), at });
+    }
+
     /// Returns whether the uses must be reported now.
     pub(crate) fn is_report_due(&self) -> bool {
         self.key_uses.is_due(self.host.boot_now())
@@ -226,7 +270,7 @@ mod tests {
         let key = KeyId::from_random([7; 16]);
         assert!(uses.record(key, used(2, Operation::Decrypt)));
         assert!(!uses.record(key, used(1, Operation::Encrypt)));
-        drop(Unreported { of: &uses, uses: uses.take() });
+        drop(Unreported { of: &uses, uses: uses.take(), objects: Vec::new() });
         assert_eq!(uses.get(&key), Some(used(2, Operation::Decrypt)));
         assert_eq!(uses.take(), [(key, used(2, Operation::Decrypt))]);
         assert!(uses.take().is_empty() && uses.get(&key).is_none());

@@ -1,4 +1,4 @@
-//! The uses of keys that a node had not reported when it crashed. Its audit trail has them, because
+//! The uses of keys and objects that a node had not reported when it crashed. Its audit trail has them, because
 //! each record is written before its response.
 
 use std::borrow::Cow;
@@ -43,7 +43,19 @@ struct Record<'a> {
     event_id: &'a str,
     #[serde(borrow)]
     resources: Vec<Resource<'a>>,
+    request_parameters: Option<Parameters>,
 }
+
+#[derive(Deserialize)]
+#[serde(rename_all = "camelCase")]
+struct Parameters {
+    object_id: Option<String>,
+    #[serde(default)]
+    digest_only: bool,
+}
+
+/// The last uses of keys, and those of objects.
+type Uses = (BTreeMap<KeyId, KeyUse>, BTreeMap<(KeyId, String), Timestamp>);
 
 #[derive(Deserialize)]
 struct Resource<'a> {
@@ -55,9 +67,9 @@ fn parse_uuid(text: &str) -> Option<[u8; 16]> {
     hex::FromHex::from_hex(text.replace('-', "")).ok()
 }
 
-/// Returns the keys and the use in a record of a successful cryptographic operation. The time is
+/// Returns the keys, the object and the use in a record of a successful cryptographic operation. The time is
 /// that of the record.
-fn parse_use(line: &str) -> Option<(Vec<KeyId>, KeyUse)> {
+fn parse_use(line: &str) -> Option<(Vec<KeyId>, Option<String>, KeyUse)> {
     let record: Record<'_> = serde_json::from_str(line).ok()?;
     let operation = Operation::named(&record.event_name)
         .filter(|operation| operation.usage().is_some() && record.error_code.is_none())?;
@@ -70,27 +82,31 @@ fn parse_use(line: &str) -> Option<(Vec<KeyId>, KeyUse)> {
         event_id: parse_uuid(record.event_id),
     };
     let keys = record.resources.iter().filter_map(|key| key.arn.rsplit_once('/')?.1.parse().ok());
-    Some((keys.collect(), used))
+    let object = record.request_parameters.filter(|it| !it.digest_only).and_then(|it| it.object_id);
+    Some((keys.collect(), object, used))
 }
 
 /// Returns the last uses in these records, newest first, that the state does not have.
-fn unreported_uses(state: &State, lines: impl Iterator<Item = String>) -> BTreeMap<KeyId, KeyUse> {
+fn unreported_uses(state: &State, lines: impl Iterator<Item = String>) -> Uses {
     let is_reported = |key: &KeyId, used: &KeyUse| {
         state.key_use(key).is_some_and(|known| known.request_id == used.request_id)
     };
-    let (mut found, mut end) = (BTreeMap::new(), i64::MIN);
-    for (keys, used) in lines.filter_map(|line| parse_use(&line)) {
+    let (mut found, mut objects, mut end) = (BTreeMap::new(), BTreeMap::new(), i64::MIN);
+    for (keys, object, used) in lines.filter_map(|line| parse_use(&line)) {
         if used.at.0 < end {
             break;
         }
         let was_reported = keys.iter().any(|key| is_reported(key, &used));
         end = end.max(used.at.0 - if was_reported { MARGIN_MS } else { SEARCH_MS });
+        if let Some(object) = keys.first().copied().zip(object) {
+            objects.entry(object).or_insert(used.at);
+        }
         for key in keys {
             found.entry(key).or_insert(used);
         }
     }
     found.retain(|key, used| !is_reported(key, used));
-    found
+    (found, objects)
 }
 
 impl<E: NodeEnv> Keys<E> {
@@ -130,11 +146,19 @@ impl<E: NodeEnv> Keys<E> {
             ))
         };
         match self.host.env().blocking(search).await {
-            Ok(uses) => uses.into_iter().for_each(|(key, used)| {
+            Ok((keys, objects)) => {
                 // A clock that was ahead must not put a use into the future.
-                let at = Timestamp(used.at.0 + offset_ms).min(now);
-                self.record_key_use(key, KeyUse { at, ..used });
-            }),
+                let in_region = |at: Timestamp| Timestamp(at.0 + offset_ms).min(now);
+                let state = self.host.node.state();
+                for ((key, id), at) in objects {
+                    if let Some(object) = state.object(key, &id) {
+                        self.record_object_use(object, in_region(at));
+                    }
+                }
+                for (key, used) in keys {
+                    self.record_key_use(key, KeyUse { at: in_region(used.at), ..used });
+                }
+            }
             Err(error) => {
                 tracing::warn!(%error, "failed to read the last uses of keys from the audit trail")
             }
@@ -155,7 +179,7 @@ mod tests {
         let state = State::default();
         crate::fuzz::fuzz(&[format!("{record}\n{record}"), record], |bytes| {
             let text = String::from_utf8_lossy(bytes);
-            let uses = unreported_uses(&state, text.lines().map(str::to_owned));
+            let (uses, _) = unreported_uses(&state, text.lines().map(str::to_owned));
             assert!(uses.values().all(|used| used.operation.usage().is_some()));
             !uses.is_empty()
         });

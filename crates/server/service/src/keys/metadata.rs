@@ -214,9 +214,15 @@ impl<E: NodeEnv> Keys<E> {
             other => return Err(internal_error("unexpected response type", &format!("{other:?}"))),
         };
         let objects = Some(ctx.state.object_count(permitted.key.id)).filter(|count| *count > 0);
+        let mut last_use = None;
+        if objects.is_some() {
+            // Nobody can use the key any more, so these reports make the last uses final.
+            Box::pin(self.collect_key_uses(ctx.deadline)).await;
+            last_use = self.last_use(&self.host.node.state(), &permitted.key.id);
+        }
         Ok(ScheduleKeyDeletionResponse {
             object_count: objects.map(|count| count.try_into().unwrap_or(i32::MAX)),
-            last_used_date: objects.and(ctx.state.key_use(&permitted.key.id)).map(|it| date(it.at)),
+            last_used_date: last_use.map(|it| date(it.at)),
             key_id: permitted.arn.as_str().to_owned(),
             deletion_date,
             key_state: state.name().to_owned(),

@@ -38,7 +38,8 @@ pub use self::multi_region::{
 };
 pub use self::objects::{
     Attributes, ClientCertificate, KmipClient, Object, ObjectChange, ObjectCommand, ObjectCursor,
-    ObjectDates, ObjectForm, ObjectKind, ObjectPage, ObjectState, PortCertificate, Transition,
+    ObjectDates, ObjectForm, ObjectKind, ObjectPage, ObjectState, ObjectUse, PortCertificate,
+    Transition,
 };
 pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
@@ -82,6 +83,7 @@ pub struct KeysPart {
     deletion_secret: Option<DeletionSecret>,
     multi_region: RedBlackTreeMapSync<KeyId, Arc<MultiRegionKey>>,
     objects: objects::Objects,
+    object_uses: RedBlackTreeMapSync<(KeyId, Arc<str>), Timestamp>,
     last_object_purge: u64,
     object_cursors: objects::replicas::ObjectCursors,
     clients: objects::clients::Clients,
@@ -142,6 +144,7 @@ pub(crate) const ROWS: &[Declaration] = &[
     rows::TokensTable::DECLARATION,
     objects::rows::ObjectsTable::DECLARATION,
     objects::rows::ObjectPurgeRow::DECLARATION,
+    objects::uses::ObjectUsesTable::DECLARATION,
     objects::clients::KmipClientsTable::DECLARATION,
     objects::replicas::ObjectCursorsTable::DECLARATION,
     objects::port::PortCertificateRow::DECLARATION,

@@ -427,6 +427,7 @@ impl Tx<'_, ReplicationPart> {
         self.keys().put_multi_region(row.clone());
         if key != *before {
             self.keys().put_key(key);
+            self.keys().offer_withheld_objects(&before);
             if let Some(stored) = self.state.multi_region(&row.key) {
                 *row = MultiRegionKey::clone(stored);
             }

@@ -32,6 +32,12 @@ impl Tx<'_, State> {
                 Err(_) => {}
             }
         }
+        // An object that is in use must not look unused.
+        for state in &timeline.states {
+            for (object, at) in state.objects().filter_map(|it| Some((it, state.object_use(it)?))) {
+                self.keys().record_object_use(object.key, &object.id, at);
+            }
+        }
     }
 
     /// Fails if the state cannot have the object. There is no cause if its key was deleted.

@@ -6,7 +6,7 @@ use keyward_model::{ErrorCode, Timestamp};
 use keyward_sealed::SealedObject;
 use keyward_state::{
     Attributes, BudgetScope, Command, Cursor, Object, ObjectChange, ObjectCommand, ObjectDates,
-    ObjectForm, ObjectKind, ObjectState, Outcome, RegionVersion, State, Transition,
+    ObjectForm, ObjectKind, ObjectState, ObjectUse, Outcome, RegionVersion, State, Transition,
 };
 use proptest::prelude::*;
 
@@ -338,4 +338,38 @@ proptest! {
         prop_assert!(test.regions.iter().all(|it| it.state.object_rows(key(0)) == contents.len()));
         prop_assert!(contents.iter().all(|it| known[0].contains_key(it)) && revoked.iter().all(|it| known[0][it].0));
     }
+}
+
+#[test]
+fn an_object_without_its_material_travels_once_the_material_has_come_back() {
+    let mut test = replicated_everywhere().with_objects();
+    test.regions[1].promote(0);
+    test.regions[1].introduce(0).expect("introduced");
+    // A restore can bring back an object whose material only another Region still has.
+    let material = test.regions[1].key(0).and_then(|it| it.pending_material()).expect("pending").id;
+    let content = SealedObject::from_bytes([&[1][..], material.bytes(), &[2; 40]].concat());
+    let object = Object { id: "early".into(), content, ..test.regions[0].object("a").clone() };
+    test.regions[0].run(ObjectCommand::Create(vec![object], None).into()).expect("created");
+    while test.fetch(2, 0) {}
+    assert_eq!(test.regions[2].state.object_count(key(0)), 1);
+    while test.fetch(0, 1) {}
+    while test.fetch(2, 0) {}
+    assert_eq!(test.regions[2].state.object_count(key(0)), 2);
+    test.exchange();
+}
+
+#[test]
+fn the_last_use_of_an_object_never_goes_back_and_ends_with_the_object() {
+    let mut test = replicated_everywhere().with_objects();
+    let used = |id: &str, at| ObjectUse { key: key(0), id: id.into(), at: Timestamp(at) };
+    let uses = vec![used("a", 2), used("a", 1), used("absent", 3)];
+    test.regions[0].run(ObjectCommand::RecordUses(uses).into()).expect("recorded");
+    test.exchange();
+    let last_use = |it: &TestRegion| it.state.object_use(it.object("a"));
+    assert_eq!(Vec::from_iter(test.regions.iter().map(last_use)), [Some(Timestamp(2)), None, None]);
+    test.regions[0].destroy("a").expect("destroyed");
+    assert_eq!(test.regions[0].purge(), 1);
+    test.regions[0].run(ObjectCommand::RecordUses(vec![used("a", 4)]).into()).expect("recorded");
+    test.exchange();
+    assert_eq!(last_use(&test.regions[0]), None);
 }

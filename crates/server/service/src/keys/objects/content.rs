@@ -130,9 +130,14 @@ impl<E: NodeEnv> Keys<E> {
             ObjectForm { is_sensitive: true, .. } => return refuse("sensitive", Reason::Sensitive),
             _ => hsm.open_object(stored(object, &key)).map(|content| content.into_unprotected()),
         };
+        let key_id = ctx.key()?.arn.as_str().to_owned();
+        let content = content.map_err(|e| hsm_error(&e))?;
+        if !r.digest_only {
+            self.record_object_use(object, ctx.requester.now);
+        }
         Ok(OpenObjectResponse {
-            key_id: ctx.key()?.arn.as_str().to_owned(),
-            content: content.map_err(|e| hsm_error(&e))?,
+            key_id,
+            content,
             object_type: form.kind.name().to_owned(),
             algorithm: form.algorithm,
             length: form.length,
@@ -167,6 +172,7 @@ impl<E: NodeEnv> Keys<E> {
             let encrypted = self.host.hsm.encrypt_with_object(stored(object, &key), with, &r.data);
             let (data, mut tag) = encrypted.map_err(cipher_error)?;
             tag.truncate(tag_length);
+            self.record_object_use(object, ctx.requester.now);
             Ok(EncryptWithObjectResponse {
                 key_id: ctx.key()?.arn.as_str().to_owned(),
                 data,
@@ -196,10 +202,9 @@ impl<E: NodeEnv> Keys<E> {
             let decrypted =
                 self.host.hsm.decrypt_with_object(stored(object, &key), with, &r.data, tag);
             let key_id = ctx.key()?.arn.as_str().to_owned();
-            Ok(DecryptWithObjectResponse {
-                key_id,
-                data: std::mem::take(&mut *decrypted.map_err(cipher_error)?),
-            })
+            let data = std::mem::take(&mut *decrypted.map_err(cipher_error)?);
+            self.record_object_use(object, ctx.requester.now);
+            Ok(DecryptWithObjectResponse { key_id, data })
         })
     }
 }

@@ -47,6 +47,7 @@ fn metadata(state: &State, object: &Object, now: Timestamp) -> ObjectMetadata {
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .collect(),
         revision: object.revision,
+        last_used_date: None,
     }
 }
 
@@ -112,7 +113,9 @@ impl<E: NodeEnv> Keys<E> {
         self.check_client_key(ctx)?;
         let object = ctx.state.stored_object(ctx.key()?.key.id, &r.object_id)?;
         self.await_object(ctx, object).await?;
-        Ok(DescribeObjectResponse { object: Some(metadata(ctx.state, object, ctx.object_time())) })
+        let mut shown = metadata(ctx.state, object, ctx.object_time());
+        self.add_last_use(ctx.state, object.key, &mut shown);
+        Ok(DescribeObjectResponse { object: Some(shown) })
     }
 
     pub(crate) async fn list_objects(
@@ -124,11 +127,20 @@ impl<E: NodeEnv> Keys<E> {
         Attributes::new(&r.attributes)?;
         let (key, now) = (ctx.key()?.key.id, ctx.object_time());
         let after: String = resolve::marker(MARKER, r.marker.as_deref())?.unwrap_or_default();
-        if candidates(ctx.state, key, r, &after).nth(INLINE_OBJECTS_MAX).is_none() {
-            return Ok(page(ctx.state, key, r, &after, now));
-        }
-        let (state, r) = (ctx.state.clone(), r.clone());
-        Ok(self.host.env().blocking(move || page(&state, key, &r, &after, now)).await)
+        let is_short = candidates(ctx.state, key, r, &after).nth(INLINE_OBJECTS_MAX).is_none();
+        let mut found = if is_short {
+            page(ctx.state, key, r, &after, now)
+        } else {
+            let (state, r) = (ctx.state.clone(), r.clone());
+            self.host.env().blocking(move || page(&state, key, &r, &after, now)).await
+        };
+        found.objects.iter_mut().for_each(|it| self.add_last_use(ctx.state, key, it));
+        Ok(found)
+    }
+
+    fn add_last_use(&self, state: &State, key: KeyId, shown: &mut ObjectMetadata) {
+        let object = state.object(key, &shown.object_id);
+        shown.last_used_date = object.and_then(|it| self.last_object_use(state, it)).map(date);
     }
 
     /// People see the objects of a disabled key, but its clients no longer do.

@@ -30,9 +30,13 @@ impl KeysPart {
     /// Returns an object that is not destroyed.
     pub fn live_object(&self, key: KeyId, id: &str) -> Result<&Arc<Object>, KmsError> {
         match self.stored_object(key, id)? {
-            object if object.is_destroyed() => Err(KmsError::not_found(format!(
-                "object {id} was destroyed: `keyward kmip restore` brings it back until it is purged"
-            ))),
+            object if object.is_destroyed() => {
+                let primary = self.multi_region(&key).and_then(|it| it.primary());
+                let place = primary.map_or_else(String::new, |it| format!(" in {it}"));
+                Err(KmsError::not_found(format!(
+                    "object {id} was destroyed: `keyward kmip restore`{place} brings it back until it is purged"
+                )))
+            }
             object => Ok(object),
         }
     }
@@ -136,6 +140,9 @@ impl Tx<'_, KeysPart> {
                 self.purge_object(object);
             }
             ObjectCommand::Merge(cursor, page) => self.merge_page(cursor, page)?,
+            ObjectCommand::RecordUses(uses) => {
+                uses.iter().for_each(|it| self.record_object_use(it.key, &it.id, it.at))
+            }
             ObjectCommand::AddClient(key, arn, certificate) => {
                 self.add_client(*key, arn, certificate)?
             }
@@ -180,6 +187,7 @@ impl Tx<'_, KeysPart> {
     /// Removes the content, and has every node purge it from its files.
     pub(super) fn purge_object(&mut self, object: Object) {
         self.put_object_purge(ObjectPurge(self.state.deletion_count() + 1));
+        self.remove_object_use(&object);
         self.store_object(Object {
             content: SealedObject::default(),
             attributes: Attributes::default(),
@@ -190,6 +198,7 @@ impl Tx<'_, KeysPart> {
     /// Removes the objects and the clients of a key that is deleted.
     pub(in crate::keys) fn remove_objects_of(&mut self, key: KeyId) {
         for object in self.state.objects_of(key, "").cloned().collect::<Vec<_>>() {
+            self.remove_object_use(&object);
             self.remove::<ObjectsTable>(&object);
         }
         for client in self.state.kmip_clients_of(key).cloned().collect::<Vec<_>>() {

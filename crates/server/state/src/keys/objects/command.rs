@@ -6,7 +6,8 @@ use keyward_model::{KeyId, PrincipalArn, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use super::{
-    Attributes, ClientCertificate, Object, ObjectCursor, ObjectDates, ObjectPage, PortCertificate,
+    Attributes, ClientCertificate, Object, ObjectCursor, ObjectDates, ObjectPage, ObjectUse,
+    PortCertificate,
 };
 use crate::command::Command;
 use crate::ids::Fingerprint;
@@ -65,6 +66,8 @@ pub enum ObjectCommand {
     SetPortCertificate(PortCertificate, Option<Vec<u8>>),
     /// Merges the objects that another Region has sent, if the cursor is still this one.
     Merge(ObjectCursor, ObjectPage),
+    /// Records the last uses that a node has served.
+    RecordUses(Vec<ObjectUse>),
 }
 
 impl ObjectCommand {

@@ -16,8 +16,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Object;
 use crate::codec;
-use crate::keys::KeysPart;
 use crate::keys::multi_region::{MultiRegionKey, ReplicationState};
+use crate::keys::{Key, KeysPart};
 use crate::links::conflicts::ConflictKind;
 use crate::links::rows::Cursor;
 use crate::tables::{encoded, table};
@@ -270,6 +270,22 @@ impl Tx<'_, KeysPart> {
             object.feed_index = self.state.feed_head();
         }
         self.put_object(object);
+    }
+
+    /// Offers the objects again whose material `before` lacked, as after a restore. No page had them until now.
+    pub(crate) fn offer_withheld_objects(&mut self, before: &Key) {
+        if self.state.key(&before.id).is_none_or(|it| it.materials.len() == before.materials.len())
+        {
+            return;
+        }
+        let was_withheld = |it: &&Arc<Object>| {
+            it.content.material_id().is_some_and(|id| before.material(&id).is_none())
+                && self.state.has_material_of(it)
+        };
+        let objects = self.state.objects_of(before.id, "").filter(was_withheld);
+        for object in Vec::from_iter(objects.map(|it| Object::clone(it))) {
+            self.store_object(object);
+        }
     }
 
     /// Notes that the objects of a key may have changed in another Region.

@@ -39,9 +39,7 @@ async fn clients(visit: &Visit, key: &Key) -> Result<Vec<v1::KmipClient>, Proble
 
 /// Links to the page of a key's objects and clients. Returns nothing if the key is known to have none.
 pub(super) async fn summary(visit: &Visit, key: &Key) -> Option<Result<Markup, Problem>> {
-    if key.id.starts_with("mrk-")
-        || key.row.key_spec.as_deref().is_some_and(|it| it != "SYMMETRIC_DEFAULT")
-    {
+    if key.row.key_spec.as_deref().is_some_and(|it| it != "SYMMETRIC_DEFAULT") {
         return None;
     }
     let ids = v1::ListObjectsRequest { ids_only: true, ..Default::default() };
@@ -105,13 +103,14 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
                 html! { (it.object_type) },
                 html! { (it.state) },
                 when(it.creation_date),
+                when(it.last_used_date),
             ]
         });
         html! {
             @if found.objects.is_empty() {
                 (empty("No objects", "Destroyed objects are not shown here."))
             } @else {
-                (table(&["Object", "Name", "Type", "State", "Created"], rows))
+                (table(&["Object", "Name", "Type", "State", "Created", "Last use"], rows))
             }
             (pager(visit, found.next_marker.as_deref()))
         }
