@@ -252,6 +252,14 @@ def test_an_administrator_sees_objects_but_not_their_content(site, client):
     assert "has this name already" in site.fails(f"kmip create --name ceph --key-id {client.key}")
 
 
+def test_scheduling_a_deletion_shows_the_object_in_use_among_many(site, client):
+    kmip = client.connect()
+    last = max(kmip.register(b"content") for _ in range(101))
+    kmip.content(last)
+    shown = site(f"key schedule-deletion {client.key}")
+    assert (shown["ObjectCount"], len(shown["Objects"]), shown["Objects"][0]["ObjectId"]) == (101, 100, last)
+
+
 def test_another_credential_of_a_clients_user_gets_no_content(site, client):
     object_id = client.connect().register(b"content")
     site(f"principal renew {client.arn} --out borrowed")

@@ -241,6 +241,8 @@ def test_keys_that_each_region_has_imported_by_itself_are_not_overlooked(binary,
         here(f"tang import old {keys}")
         assert "as 'old' already" in here.fails(f"tang import twice {keys}", status=1)
         assert here("tang disable old")["Regions"][1]["Report"] == "has none of these keys"
+        assert f"disabled in {REGION}, as 'old'" in there.fails(f"tang import {other_name} {keys}", status=1)
+        assert "is this Region" in there.fails(f"tang replicate {other_name} {OTHER_REGION}", status=2)
         here("tang enable old")
         there(f"tang import {other_name} {keys}")
         there("tang add bystander")

@@ -5,6 +5,7 @@ mod certificate;
 mod clients;
 mod import;
 
+use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
 use clap::{Args, Subcommand};
@@ -16,10 +17,13 @@ use keyward_proto::v1;
 use keyward_terminal::output::{
     Format, date, errln, outln, print_done, print_fields, print_list, print_rows,
 };
-use keyward_terminal::{Columns, ConnectArgs, Exit, Failure, Row, fields, row};
+use keyward_terminal::{Columns, ConnectArgs, Exit, Failure, Row, fields, row, with_spinner};
 use prost_types::Timestamp;
 
 use crate::waiting;
+
+/// The most objects that the scheduling of a deletion shows.
+const OBJECTS_SHOWN: usize = 100;
 
 /// The KMS key whose objects or clients a command is about.
 #[derive(Args)]
@@ -226,43 +230,52 @@ fn object_row(format: Format, it: &v1::ObjectMetadata) -> Row<impl Columns + use
     ]
 }
 
+async fn all_objects(
+    client: &Client,
+    search: v1::ListObjectsRequest,
+) -> Result<Vec<v1::ObjectMetadata>, Failure> {
+    let (mut objects, mut marker) = (Vec::new(), None);
+    loop {
+        let page =
+            waiting(client.call(v1::ListObjectsRequest { marker, ..search.clone() })).await?;
+        objects.extend(page.objects);
+        marker = page.next_marker;
+        if marker.is_none() {
+            return Ok(objects);
+        }
+    }
+}
+
 async fn list(
     client: &Client,
     format: Format,
     search: v1::ListObjectsRequest,
 ) -> Result<(), Failure> {
-    let (mut rows, mut marker) = (Vec::new(), None);
-    loop {
-        let page =
-            waiting(client.call(v1::ListObjectsRequest { marker, ..search.clone() })).await?;
-        rows.extend(page.objects.iter().map(|it| object_row(format, it)));
-        marker = page.next_marker;
-        if marker.is_none() {
-            print_list(format, "Objects", &rows);
-            return Ok(());
-        }
-    }
+    let objects = all_objects(client, search).await?;
+    print_list(format, "Objects", &Vec::from_iter(objects.iter().map(|it| object_row(format, it))));
+    Ok(())
 }
 
-/// Prints the scheduled deletion of a key that has objects, with the first page of them.
+/// Prints the scheduled deletion of a key that has objects, and those that were used last.
 pub(crate) async fn show_with_objects(
     client: &Client,
     format: Format,
     key_id: String,
     mut shown: keyward_terminal::Fields,
 ) {
-    let listed = waiting(client.call(search(key_id.clone(), None))).await;
+    let listed = all_objects(client, search(key_id.clone(), None));
+    let listed = with_spinner("reading the key's objects", listed).await;
     let rest = match &listed {
-        Ok(page) if page.truncated => format!(
-            ". These are the first {}: `keyward kmip list --key-id {key_id}` shows all",
-            page.objects.len()
+        Ok(all) if all.len() > OBJECTS_SHOWN => format!(
+            ". These are the {OBJECTS_SHOWN} that were used last: `keyward kmip list --key-id {key_id}` shows all"
         ),
         Ok(_) => String::new(),
-        Err(error) => format!(", and cannot be listed: {}", error.message),
+        Err(failure) => format!(", and cannot be listed: {}", failure.message()),
     };
-    let rows = listed
-        .ok()
-        .map(|page| Vec::from_iter(page.objects.iter().map(|it| object_row(format, it))));
+    let rows = listed.ok().map(|mut all| {
+        all.sort_by_key(|it| Reverse(it.last_used_date.map(|at| (at.seconds, at.nanos))));
+        Vec::from_iter(all.iter().take(OBJECTS_SHOWN).map(|it| object_row(format, it)))
+    });
     if format == Format::Json {
         shown.add(fields![Objects = rows]);
     }
@@ -271,7 +284,7 @@ pub(crate) async fn show_with_objects(
         outln!("");
         print_rows(&rows);
     }
-    errln!("warning: the key's KMIP objects are deleted with it{rest}");
+    errln!("warning: the key's KMIP objects in this Region are deleted with it{rest}");
 }
 
 fn show(format: Format, it: &v1::ObjectMetadata) {

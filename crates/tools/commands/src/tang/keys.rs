@@ -11,7 +11,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::{ErrorCode, KeySpec, KeyState, Region};
 use keyward_proto::v1;
-use keyward_tang::{KeyFile, Name, Point, Role};
+use keyward_tang::{ALIAS_PREFIX, KeyFile, Name, Point, Role};
 use keyward_terminal::output::{Format, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
 use serde_json::json;
@@ -96,7 +96,7 @@ impl Maker {
             Some(key) => {
                 Err(Failure::new(format!("key {} of '{}' is disabled", key.0.key_id, maker.name))
                     .next(format!(
-                        "use another name, or first run `keyward tang enable {}`",
+                        "if its machines may unlock again, first run `keyward tang enable {}`",
                         maker.name
                     )))
             }
@@ -188,6 +188,11 @@ impl Maker {
 
     pub async fn replicate(mut self, region: &Region) -> Result<(), Failure> {
         let first = self.keys.first().ok_or_else(|| unknown(&self.name))?;
+        if first.0.key_arn.split(':').nth(3) == Some(region.as_str()) {
+            return Err(
+                Failure::usage(format!("{region} is this Region")).next("name a linked Region")
+            );
+        }
         self.add_replica(first, region.as_str()).await?;
         self.look().await?;
         self.publish(Role::ALL.map(|role| self.advertised(role))).await
@@ -204,7 +209,7 @@ impl Maker {
         }
         let mut advertised =
             Role::ALL.map(|role| self.advertised(role).map(|it| it.0.key_id.clone()));
-        let mut done = Vec::new();
+        let (mut done, mut has_asked) = (Vec::new(), false);
         for (file, is_advertised) in files {
             let [thumbprint, _] = file.point.thumbprints();
             let known = self.keys.iter().find(|it| it.tag(IMPORT_TAG) == Some(&thumbprint));
@@ -216,6 +221,9 @@ impl Maker {
                 None => self.create(file.role, (IMPORT_TAG, thumbprint)).await?,
             };
             if known.is_none_or(|it| it.is(KeyState::PendingImport)) {
+                if !std::mem::replace(&mut has_asked, true) {
+                    self.check_not_blocked_elsewhere(&key_id, files).await?;
+                }
                 let request =
                     crate::keys::import::wrap(&self.client, key_id.clone(), &file.material, None)
                         .await?;
@@ -236,6 +244,36 @@ impl Maker {
             advertised.map(|id| self.keys.iter().find(|it| Some(&it.0.key_id) == id.as_ref())),
         )
         .await
+    }
+
+    /// An import must not let a blocked machine unlock here. But it must work while another Region is lost.
+    async fn check_not_blocked_elsewhere(
+        &self,
+        key_id: &str,
+        files: &[(KeyFile, bool)],
+    ) -> Result<(), Failure> {
+        let request = v1::GetKeyReplicationStatusRequest { key_id: key_id.to_owned() };
+        let status = waiting(self.client.call(request)).await?;
+        let is_of_files = |key: &Key| {
+            files.iter().any(|(it, _)| key.tag(IMPORT_TAG) == Some(&it.point.thumbprints()[0]))
+        };
+        let linked =
+            status.regions.into_iter().chain(status.other_links.unwrap_or_default().regions);
+        for place in linked.filter(|it| !it.endpoints.is_empty()) {
+            let (client, region) =
+                (region_client(&self.config, &place).map_err(Failure::new)?, place.region);
+            let names = search(&client, ALIAS_PREFIX).await.unwrap_or_else(|failure| {
+                errln!("warning: {region} may have blocked these keys: {}", failure.message());
+                BTreeMap::new()
+            });
+            for (name, keys) in names {
+                if keys.iter().any(|it| it.is_blocked() && is_of_files(it)) {
+                    return Err(Failure::new(format!("these keys are disabled in {region}, as '{name}'"))
+                        .next(format!("if their machines may unlock again, first run `keyward tang enable {name}` there")));
+                }
+            }
+        }
+        Ok(())
     }
 
     async fn add_replica(&self, key: &Key, region: &str) -> Result<(), Failure> {
