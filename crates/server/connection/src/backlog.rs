@@ -7,42 +7,17 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 use parking_lot::Mutex;
-use rustix::time::{ClockId, clock_gettime};
-use tokio::sync::{Notify, Semaphore, SemaphorePermit};
 
 /// A node has a backlog if tasks have been waiting for its threads for this long without a break.
 const BUSY_MAX: Duration = Duration::from_millis(50);
-/// The CPU time that the process uses between two of the connections that wait. So their handshakes take
-/// a small share of it, however little of a core the node gets.
-const WORK_BETWEEN: Duration = Duration::from_millis(10);
-/// How often the connection that is next looks whether it may pass.
-const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The pause between two of the connections that wait. The next one also waits for a thread, so a longer
+/// backlog lets fewer pass.
+const PAUSE: Duration = Duration::from_millis(10);
 
+#[derive(Default)]
 pub(crate) struct Backlog {
     idleness: Mutex<Idleness>,
-    /// Its only permit is with the connection that is next.
-    turn: Semaphore,
-    turn_ended: Notify,
-}
-
-impl Default for Backlog {
-    fn default() -> Self {
-        Self { idleness: Mutex::default(), turn: Semaphore::new(1), turn_ended: Notify::new() }
-    }
-}
-
-/// Goes to the newest connection that waits, because the clients of the oldest have probably given up.
-struct Turn<'a>(Option<SemaphorePermit<'a>>, &'a Notify);
-
-impl Drop for Turn<'_> {
-    fn drop(&mut self) {
-        drop(self.0.take());
-        self.1.notify_last();
-    }
-}
-
-fn cpu_time() -> Duration {
-    Duration::try_from(clock_gettime(ClockId::ProcessCPUTime)).unwrap_or_default()
+    turn: tokio::sync::Mutex<()>,
 }
 
 /// When a thread of the runtime was last seen without work.
@@ -56,18 +31,11 @@ struct Idleness {
 impl Backlog {
     /// Completes at once unless the node has a backlog.
     pub(crate) async fn pass(&self) {
-        if !self.exists() {
-            return;
-        }
-        let _turn = loop {
-            match self.turn.try_acquire() {
-                Ok(permit) => break Turn(Some(permit), &self.turn_ended),
-                Err(_) => self.turn_ended.notified().await,
+        if self.exists() {
+            let _turn = self.turn.lock().await;
+            if self.exists() {
+                RealEnv.sleep(PAUSE).await;
             }
-        };
-        let end = cpu_time() + WORK_BETWEEN;
-        while self.exists() && cpu_time() < end {
-            RealEnv.sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -109,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test]
-    async fn all_connections_get_their_turn_in_a_backlog_that_never_ends_and_the_newest_first() {
+    async fn all_connections_get_their_turn_in_a_backlog_that_never_ends() {
         let backlog = Backlog::default();
         RealEnv.spawn(async {
             loop {
@@ -119,10 +87,8 @@ mod tests {
         while !backlog.exists() {
             tokio::task::yield_now().await;
         }
-        let (began, order) = (cpu_time(), Mutex::new(Vec::new()));
-        let pass = |number| backlog.pass().map(move |()| number).map(|it| order.lock().push(it));
-        futures_util::future::join_all((0..5).map(pass)).await;
-        assert!(backlog.exists() && cpu_time() - began >= 5 * WORK_BETWEEN);
-        assert_eq!(*order.lock(), [0, 4, 3, 2, 1]);
+        let began = RealEnv.boot_now();
+        futures_util::future::join_all((0..5).map(|_| backlog.pass())).await;
+        assert!(backlog.exists() && RealEnv.boot_now() - began >= 5 * PAUSE);
     }
 }
