@@ -131,6 +131,11 @@ TARGETS = [
         "The p99 of a Decrypt through the Kubernetes plugin is at most 10 ms.",
     ),
     Target(
+        "kmip",
+        "memory for an object, after a restart",
+        "A KMIP object takes less than 1000 bytes of memory.",
+    ),
+    Target(
         "console",
         "keys",
         "The web console shows the first of 100,000 keys within 1 second.",
