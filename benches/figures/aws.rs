@@ -18,7 +18,9 @@ use crate::loads::{
 use crate::openbao::{OpenBao, find_program};
 use crate::report::{Verdict, figure, figure_with_limit};
 use crate::sdk::{AccessKey, connect, connector, encrypt_body, exchange};
-use crate::servers::{ChildServer, ServerKind, median, ratio, report_ratio};
+use crate::servers::{
+    ChildServer, ServerKind, median, ratio, report_ratio, start_compressing_region,
+};
 use crate::support::{Region, create_key, resident_mb, wait_until};
 
 /// The number of rounds, with one window for each server.
@@ -39,11 +41,7 @@ const RESIDENT_MB_MAX: u64 = 80;
 /// Measures rounds of one window for each server, and the node's memory before and after them.
 pub async fn measure_memory_and_encrypt() {
     let program = find_program().filter(|program| program.is_file());
-    let mut region = Region::start(1);
-    region.environment.extend([
-        ("KEYWARD_AUDIT_COMPRESS".into(), "true".into()),
-        ("KEYWARD_AUDIT_SEGMENT_BYTES".into(), crate::embedded_node::SEGMENT_BYTES.to_string()),
-    ]);
+    let mut region = start_compressing_region();
     let endpoint = restart_with_tls(&mut region).await;
     let key = create_key(&region.client(&[])).await.expect("a key");
     let authority = fs::read(region.pki("ca.pem")).expect("a PEM file");

@@ -10,10 +10,12 @@ use keyward_proto::v1;
 use crate::report::figure;
 use crate::servers::{
     BenchCall, BenchServer, IN_FLIGHT, ServerKind, encrypt_request, median, ratio, report_ratio,
+    start_compressing_region,
 };
 use crate::support::{Region, create_key};
 
 const PRINCIPAL: &str = "arn:aws:iam::111122223333:user/dev";
+const HIGH_LIMIT: &str = "10000000/s";
 /// The number of rounds, with one window for each kind of call.
 const ROUNDS: usize = 32;
 /// Windows are short, so that other load on the machine affects all of them equally.
@@ -21,12 +23,24 @@ const WINDOW: Duration = Duration::from_millis(200);
 /// The number of single calls in a round.
 const SINGLE_CALLS: usize = 150;
 
+/// Returns a Region of one node, with a key and two quotas. `limit` is that of the caller.
+async fn start_region(limit: &str) -> (Region, String) {
+    let mut region = start_compressing_region();
+    region.environment.push(("KEYWARD_LAZY_RSA_STOCK".into(), "1".into()));
+    region.wait_serving(1).await;
+    let key = create_key(&region.client(&[])).await.expect("a key");
+    region.run_ok(&["quota", "set", "--account", "111122223333", "--limit", HIGH_LIMIT]);
+    region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", limit]);
+    region.stop(1);
+    region.start_node(1);
+    region.wait_serving(1).await;
+    (region, key)
+}
+
 /// Returns whether all limits hold.
 pub async fn measure_ratios() -> bool {
-    let mut region = Region::start(1);
-    region.wait_serving(1).await;
+    let (mut region, key) = start_region(HIGH_LIMIT).await;
     let client = region.client(&[]);
-    let key = create_key(&client).await.expect("a key");
     let small = encrypt_request(&key, &[7; 32]);
     let large = encrypt_request(&key, &[7; 4096]);
     let encrypt = async |request: &v1::EncryptRequest| {
@@ -43,19 +57,16 @@ pub async fn measure_ratios() -> bool {
         key_spec: Some("AES_256".to_owned()),
         ..v1::GenerateDataKeyRequest::default()
     };
-    let high_limit = ["--limit", "10000000/s"];
-    region.run_ok(&[&["quota", "set", "--account", "111122223333"], &high_limit[..]].concat());
-    region.run_ok(&[&["quota", "set", "--principal", PRINCIPAL], &high_limit[..]].concat());
     region.stop(1);
-    let node = BenchServer::start(&region, ServerKind::WithAudit, 1, &key).await;
     let echo = BenchServer::start_echo(&region, 2, &response).await;
     let large_echo = BenchServer::start_echo(&region, 3, &large_response).await;
     let floor = BenchServer::start_floor(&region, ServerKind::Floor, 5, &response).await;
     region.start_node(1);
     region.wait_serving(1).await;
-    region.run_ok(&["quota", "set", "--principal", PRINCIPAL, "--limit", "30/s"]);
-    region.stop(1);
-    let throttling = BenchServer::start(&region, ServerKind::WithAudit, 4, &key).await;
+    let node = BenchServer::of_node(&region, &key).await;
+    let (throttling_region, throttled_key) = start_region("30/s").await;
+    let throttling = BenchServer::of_node(&throttling_region, &throttled_key).await;
+    let throttled = encrypt_request(&throttled_key, &[7; 32]);
 
     // The first two are the baselines.
     let windows = [
@@ -65,7 +76,7 @@ pub async fn measure_ratios() -> bool {
         ("Decrypt, 32 bytes", &node, BenchCall::Decrypt(decrypt)),
         ("GenerateDataKey", &node, BenchCall::GenerateDataKey(data_key)),
         ("Encrypt, 4 KiB", &node, BenchCall::Encrypt(large)),
-        ("throttled Encrypt", &throttling, BenchCall::Encrypt(small.clone())),
+        ("throttled Encrypt", &throttling, BenchCall::Encrypt(throttled)),
         ("Encrypt on one stream", &node, BenchCall::StreamedEncrypt(1, small.clone())),
         ("Encrypt on eight streams", &node, BenchCall::StreamedEncrypt(8, small.clone())),
         ("the floor on one stream", &floor, BenchCall::StreamedEncrypt(1, small)),

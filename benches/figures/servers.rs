@@ -162,7 +162,9 @@ impl Drop for ChildServer {
 
 /// A server in another process, with clients.
 pub struct BenchServer {
-    process: ChildServer,
+    pid: u32,
+    /// `None` for a node that its Region stops.
+    _process: Option<ChildServer>,
     clients: Vec<Arc<Client>>,
     streams: Vec<Arc<DataPlane>>,
     key: String,
@@ -188,10 +190,25 @@ impl BenchServer {
         let copied = Command::new("cp").arg("-a").arg(region.node_dir(1)).arg(&dir).status();
         assert!(copied.is_ok_and(|status| status.success()), "the node's directory is not copied");
         let process = ChildServer::spawn(&dir, &region.endpoint(node), kind);
+        Self::connect(region, node, process.pid(), Some(process), key).await
+    }
+
+    /// Connects to node 1, which runs as `keyward server`.
+    pub async fn of_node(region: &Region, key: &str) -> Self {
+        Self::connect(region, 1, region.pid(1), None, key).await
+    }
+
+    async fn connect(
+        region: &Region,
+        node: u16,
+        pid: u32,
+        process: Option<ChildServer>,
+        key: &str,
+    ) -> Self {
         let clients: Vec<_> = (0..CONNECTIONS).map(|_| region.client(&[node])).collect();
         let streams = clients.iter().map(|client| Arc::new(DataPlane::new(Arc::clone(client))));
         let streams = streams.collect();
-        let server = Self { process, clients, streams, key: key.to_owned() };
+        let server = Self { pid, _process: process, clients, streams, key: key.to_owned() };
         wait_until("the server responds", Duration::from_secs(20), async || {
             let result = encrypt(&server.clients[0], &server.key).await;
             is_admitted(result.map(drop)).is_some()
@@ -231,7 +248,7 @@ impl BenchServer {
     /// microseconds, and the fraction of throttled calls.
     pub async fn measure_cpu_of(&self, call: &BenchCall, duration: Duration) -> (f64, f64) {
         let stop = Arc::new(AtomicBool::new(false));
-        let before = ThreadTimes::of(self.process.pid());
+        let before = ThreadTimes::of(self.pid);
         let callers: Vec<_> = (0..IN_FLIGHT)
             .map(|number| {
                 let client = Arc::clone(&self.clients[number % CONNECTIONS]);
@@ -415,6 +432,16 @@ impl BenchCall {
             Self::StreamedEncrypt(_, r) => stream.once(Call::Encrypt(r)).await.map(drop),
         }
     }
+}
+
+/// Starts a Region of one node. From its next start on, it compresses the trail within each window.
+pub fn start_compressing_region() -> Region {
+    let mut region = Region::start(1);
+    region.environment.extend([
+        ("KEYWARD_AUDIT_COMPRESS".into(), "true".into()),
+        ("KEYWARD_AUDIT_SEGMENT_BYTES".into(), embedded_node::SEGMENT_BYTES.to_string()),
+    ]);
+    region
 }
 
 /// Returns true for a successful call, false for a throttled one, and `None` for any other error.
