@@ -24,9 +24,14 @@ LONG_TEST = cargo test --locked --profile long
 LONG_PYTEST = $(PYTHON) -m pytest -n4 --keyward=target/long/keyward
 OPERATIONS = $(wildcard $(patsubst %,tests/clients/test_%.py,addresses backup* bootstrap deploy_* dev first_moments readiness watch))
 export AWS_EC2_METADATA_DISABLED = true
-# Link-time optimisation: `LTO=fat` or `LTO=false` (docs/decisions/0035-link-time-optimisation.md).
-LTO = $(if $(filter package test-package bench,$(MAKECMDGOALS)),fat,false)
+# Link-time and profile-guided optimisation (docs/decisions/0035-link-time-optimisation.md).
+# `LTO=fat` or `LTO=false`, and `PGO=true` or `PGO=false`, override these defaults.
+IS_SHIPPED = $(filter package test-package bench,$(MAKECMDGOALS))
+LTO = $(if $(IS_SHIPPED),fat,false)
 export CARGO_PROFILE_RELEASE_LTO ?= $(LTO)
+export PGO ?= false
+WITH_PROFILE = $(filter true,$(PGO))
+RELEASE = $(if $(WITH_PROFILE),target/pgo/bin,target/release)
 
 help:
 	@for group in Try Build Test Check Generate Measure; do \
@@ -74,10 +79,15 @@ $(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
 	touch $@
 
 build: setup-release ## Build: Build the binaries for use: target/release/keyward and keyward-s3
+ifeq ($(WITH_PROFILE),)
 	$(BUILD) --release --bin keyward --bin keyward-s3
+else
+	@deploy/setup.sh profile
+	deploy/package/optimise.sh build
+endif
 
 # `BINARIES=DIR` packages or tests other binaries, and builds none.
-BINARIES ?= target/release
+BINARIES ?= $(RELEASE)
 BINARIES_BUILT = $(if $(filter file,$(origin BINARIES)),build)
 
 package: $(BINARIES_BUILT) ## Build: Build the Debian package and the image, in target/package
@@ -87,8 +97,9 @@ package: $(BINARIES_BUILT) ## Build: Build the Debian package and the image, in 
 	deploy/package/image.py $(BINARIES) target/package
 
 # What stays on the stack depends on the optimisation.
-test-residue: setup-release
-	cargo test --release --locked -p keyward-hsm -p keyward-crypto --test residue --test algorithms
+test-residue: setup-release $(if $(WITH_PROFILE),build)
+	$(if $(WITH_PROFILE),deploy/package/optimise.sh test,cargo test --release --locked) \
+		-p keyward-hsm -p keyward-crypto --test residue --test algorithms
 
 test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) setup-long $(VENV)/long-ready target/programs/ready ## Test: Test the package under systemd, and the image under runc; needs root
 	@deploy/setup.sh containers
@@ -219,63 +230,63 @@ deny:
 advisories: ## Check: Check the dependencies for known vulnerabilities (needs the network)
 	deploy/tool.sh cargo-deny --locked check advisories
 
-bench: setup-release setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
-	python3 -B benches/figures.py $(ONLY)
+bench: build setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
+	BENCH_BINARY=$(abspath $(RELEASE))/keyward python3 -B benches/figures.py $(ONLY)
 
 bench-quick: setup-release ## Measure: Compare the cost of calls with an echo server, in under two minutes; fails on a regression
 	python3 -B benches/figures.py --check quick
 
 # Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed.
 bench-s3: build $(BOTO3_VENV)/ready
-	$(BOTO3_VENV)/bin/python -B benches/s3.py target/release/keyward
+	$(BOTO3_VENV)/bin/python -B benches/s3.py $(RELEASE)/keyward
 
 # Measure what 10,000 web identity sessions in a minute cost the leader; fails if one is refused.
 bench-pods: build $(VENV)/ready
-	$(PYTHON) benches/pods.py target/release/keyward
+	$(PYTHON) benches/pods.py $(RELEASE)/keyward
 
 # Measure the web console with 100,000 keys; fails above 1 s for a page, or 100 MB.
 bench-console: build $(VENV)/long-ready
-	$(PYTHON) benches/console.py target/release/keyward
+	$(PYTHON) benches/console.py $(RELEASE)/keyward
 
 # Measure restores of 100,000 keys against fewer keys and 0.19.0, and --s3-versions; fails if a target is missed.
 bench-restore: build $(VENV)/long-ready target/programs/ready
-	$(PYTHON) benches/restore.py target/release/keyward --baseline $$(tests/upgrade/build-release.sh 76fa964 release)/keyward
+	$(PYTHON) benches/restore.py $(RELEASE)/keyward --baseline $$(tests/upgrade/build-release.sh 76fa964 release)/keyward
 
 # Measure what the backup rule costs, with up to 100,000 keys; fails if a target is missed.
 bench-follow: build $(VENV)/long-ready
-	$(PYTHON) benches/follow.py target/release/keyward
+	$(PYTHON) benches/follow.py $(RELEASE)/keyward
 
 # Measure replication over a distant link, and overload; fails if a target is missed.
 bench-strain: build $(VENV)/long-ready
-	$(PYTHON) benches/strain.py target/release/keyward
+	$(PYTHON) benches/strain.py $(RELEASE)/keyward
 
 # Measure `quota fit`, and compare it with replays; fails if a target is missed.
 bench-fit: build $(VENV)/long-ready
-	$(PYTHON) benches/fit.py target/release/keyward
+	$(PYTHON) benches/fit.py $(RELEASE)/keyward
 
 # Measure the disk and the searches of a compressed audit trail; fails if a target is missed.
 bench-trail: build $(VENV)/long-ready
-	$(PYTHON) benches/trail.py target/release/keyward
+	$(PYTHON) benches/trail.py $(RELEASE)/keyward
 
 # Compare the cost of calls with a build of 0.9.0.
 bench-beside: build $(VENV)/long-ready
-	$(PYTHON) benches/beside.py $$(tests/upgrade/build-release.sh b3a7e88 release)/keyward target/release/keyward
+	$(PYTHON) benches/beside.py $$(tests/upgrade/build-release.sh b3a7e88 release)/keyward $(RELEASE)/keyward
 
 # Compare the restart of a node with a million keys with that of 0.19.0; fails if the target is missed.
 bench-restart: build $(VENV)/long-ready
-	$(PYTHON) benches/restart.py $$(tests/upgrade/build-release.sh 76fa964 release)/keyward target/release/keyward
+	$(PYTHON) benches/restart.py $$(tests/upgrade/build-release.sh 76fa964 release)/keyward $(RELEASE)/keyward
 
 # Compare KMIP with PyKMIP's server, and measure 100,000 objects; fails if a limit is missed.
 bench-kmip: build $(VENV)/long-ready
-	$(PYTHON) benches/kmip_reads.py target/release/keyward
+	$(PYTHON) benches/kmip_reads.py $(RELEASE)/keyward
 
 # Measure 1,000 machines that ask the Tang server at once; fails if one is not answered within 30 s.
 bench-tang: build $(VENV)/long-ready
-	$(PYTHON) benches/boot.py target/release/keyward
+	$(PYTHON) benches/boot.py $(RELEASE)/keyward
 
 # Measure the access review of 10,000 keys and 1,000 principals; fails if it takes over a minute.
 bench-review: build $(VENV)/long-ready
-	$(PYTHON) benches/review.py target/release/keyward
+	$(PYTHON) benches/review.py $(RELEASE)/keyward
 
 # Rewrite docs/govern/console.png from sample data.
 screenshot: test-binaries setup-long $(VENV)/long-ready

@@ -331,6 +331,8 @@ def describe_build() -> str:
     git = subprocess.run(["git", "rev-parse", "--short", "HEAD"], cwd=ROOT, capture_output=True, text=True, check=False)
     lto = os.environ.get("CARGO_PROFILE_RELEASE_LTO", "false")
     build = "release" if lto == "false" else f"release with LTO={lto}"
+    if os.environ.get("PGO") == "true":
+        build += " and PGO" if lto != "false" else " with PGO"
     return f"{build}, commit {git.stdout.strip()}" if git.returncode == 0 else build
 
 

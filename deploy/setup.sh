@@ -2,6 +2,7 @@
 # Installs missing Debian packages. `setup.sh build` installs those that a build needs, `setup.sh test` also those that
 # `make test` needs, and `setup.sh long` adds those of the other tests.
 # `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
+# `setup.sh profile` adds the tool for profile-guided optimisation.
 # `setup.sh package` adds the tools that build the package and the image, `setup.sh containers` also those that run them.
 # `setup.sh storage DIRECTORY` installs nothing: it unpacks Swift, Barbican and Ceph there, so none of their services starts.
 set -eu
@@ -63,6 +64,11 @@ if [ "${1:-build}" = containers ]; then
     need procps command -v pgrep
     need nginx test -x /usr/sbin/nginx
     need libnginx-mod-stream test -f /usr/lib/nginx/modules/ngx_stream_module.so
+fi
+if [ "${1:-build}" = profile ]; then
+    # The format of a profile is that of the compiler's LLVM.
+    llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
+    need "llvm-$llvm" command -v "llvm-profdata-$llvm"
 fi
 if [ "${1:-build}" = lint ]; then
     need git git --version

@@ -24,7 +24,11 @@ use keyward_proto::v1;
 pub use load::Load;
 pub use ports::Ports;
 
-pub const KEYWARD: &str = env!("CARGO_BIN_EXE_keyward");
+/// `make bench` names the binary of a package, which Cargo cannot build in one step.
+pub const KEYWARD: &str = match option_env!("BENCH_BINARY") {
+    Some(path) => path,
+    None => env!("CARGO_BIN_EXE_keyward"),
+};
 
 /// The deadline of what must happen eventually, on a busy machine too.
 pub const PATIENCE: Duration = Duration::from_secs(120);
