@@ -315,7 +315,7 @@ impl Terminator {
         // Read first, so that a certificate of a replaced authority never counts as one of the new.
         let context = self.context.load_full();
         let identity = match session.peer_certificates().and_then(<[_]>::split_first) {
-            // A resumed session has passed no verifier.
+            // No certificate verifier runs for a resumed TLS session, so check the client here.
             Some((leaf, _)) if mode == TlsMode::Registered => PeerIdentity::Principal(
                 crate::registered::client_of(&self.clock, leaf).map_err(io::Error::other)?,
             ),

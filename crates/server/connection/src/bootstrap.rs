@@ -33,7 +33,7 @@ const EXPORTER_LABEL: &[u8] = b"EXPORTER-keyward-bootstrap";
 /// The longest message. The server reads it before it knows the sender.
 const MESSAGE_BYTES_MAX: u16 = 32 * 1024;
 
-/// The roles of senders.
+/// The bytes that mark a sender as the client or the server.
 const CLIENT: u8 = b'c';
 const SERVER: u8 = b's';
 
@@ -213,7 +213,7 @@ pub trait BootstrapHandler: Send + Sync + 'static {
     fn serves_others(&self) -> bool;
 }
 
-/// The server's side.
+/// The server side of the bootstrap protocol.
 pub struct BootstrapResponder {
     config: Arc<ServerConfig>,
     handler: Box<dyn BootstrapHandler>,

@@ -81,7 +81,7 @@ impl PeerIdentity {
 /// The other end of a connection.
 #[derive(Clone, Debug)]
 pub struct PeerInfo {
-    /// Its identity.
+    /// The identity of the peer.
     pub identity: PeerIdentity,
     /// Its address, and the TLS version and cipher suite of the connection.
     pub origin: Arc<ConnectionInfo>,

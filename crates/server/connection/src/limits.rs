@@ -76,7 +76,7 @@ struct Shared {
     /// The handshakes from addresses of nodes. They have a limit of their own, because a node that
     /// cannot reach its peers loses its lease.
     node_handshakes: Handshakes,
-    /// All other handshakes.
+    /// The handshakes from all other addresses.
     handshakes: Handshakes,
     /// Addresses from which nodes have connected.
     nodes: BTreeSet<IpAddr>,
@@ -230,7 +230,7 @@ pub struct PendingHandshake {
 impl PendingHandshake {
     /// Completes if the connection must be closed in favor of another one.
     pub async fn evicted(&mut self) {
-        // The sender never sends. It is dropped.
+        // Nothing is ever sent on this channel: dropping the sender is the signal.
         let _ = (&mut self.evicted).await;
     }
 }

@@ -40,10 +40,10 @@ pub struct Terminator {
     pub(super) kmip_acceptor: Arc<ArcSwapOption<TlsAcceptor>>,
     pub(super) proxies: Arc<ArcSwap<Proxies>>,
     pub(super) bootstrap: Arc<ArcSwapOption<crate::BootstrapResponder>>,
-    /// What clients use on all listeners together.
+    /// The limits on clients, shared by all listeners.
     limits: ConnectionLimits,
     pub(super) backlog: Arc<Backlog>,
-    /// How often the files were replaced.
+    /// The number of times that the TLS files were replaced.
     replacements: Arc<AtomicU64>,
 }
 
@@ -174,7 +174,7 @@ impl Terminator {
         self.bootstrap.store(Some(Arc::new(responder)));
     }
 
-    /// Returns the certificate of [`Self::set_server_certificate`].
+    /// Returns the certificate that was set with [`Self::set_server_certificate`].
     #[must_use]
     pub fn server_certificate(&self) -> Option<Arc<ServerCertificate>> {
         self.server_certificate.load_full()
@@ -299,7 +299,7 @@ impl Terminator {
         }
     }
 
-    /// Returns the clock of handshakes.
+    /// Returns the clock that TLS handshakes use.
     pub fn clock(&self) -> &HandshakeClock {
         &self.clock
     }

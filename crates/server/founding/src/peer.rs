@@ -7,10 +7,10 @@ use serde::{Deserialize, Serialize};
 
 use crate::{Admission, Answer, Key, Question, Terms};
 
-/// How far a node has come. It is on the node's disk, together with its key.
+/// A node's progress through the bootstrap. It is stored on disk together with the node's key.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Standing {
-    /// It has promised nothing.
+    /// The node has not promised to join any founder.
     Empty,
     /// It takes part in the founding of the founder with this key, and in no other.
     Promised(Key),
@@ -37,9 +37,9 @@ pub trait Disk {
 /// What a peer does after a round of questions.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Step {
-    /// It asks again after a pause. The text says what it waits for.
+    /// Ask the peers again after a pause. The text says what the node is waiting for.
     Wait(String),
-    /// It asks again at once.
+    /// Ask the peers again at once.
     Ask,
     /// It creates the Region for the other peers' keys, by address, and then calls
     /// [`Peer::become_member`]. After a crash, it discards the draft.
@@ -82,7 +82,7 @@ impl<D: Disk> Peer<D> {
         (self.terms, self.all_empty) = (terms, None);
     }
 
-    /// Returns how far the peer has come.
+    /// Returns the peer's progress through the bootstrap.
     pub const fn standing(&self) -> &Standing {
         &self.standing
     }

@@ -229,7 +229,7 @@ mod tests {
     fn a_loop_over_slightly_too_many_keys_finds_most_of_them() {
         let (arena, cache) = (small_arena(), Cache::new(100 * SHARDS));
         for number in (0..104u8).cycle().take(1040) {
-            // Real ids are in no order either.
+            // Reversing the bits scatters the ids, like real ones.
             let key = key(&arena, number.reverse_bits());
             if cache.get(&key.material_id()).is_none() {
                 cache.insert(key);

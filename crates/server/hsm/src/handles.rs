@@ -74,7 +74,7 @@ impl StoreCredential {
         Self(SecretVec::new(secret.into()))
     }
 
-    /// Tries the PIN once.
+    /// Makes one attempt to log in to the token with this PIN.
     pub fn log_in<'a>(&self, token: &'a dyn Token) -> StoreFuture<'a, ()> {
         token.login(self.0.expose().to_vec().into())
     }

@@ -241,7 +241,7 @@ pub(crate) fn material_id(
     KeyMaterialId::new(id)
 }
 
-/// Faults of memory, for tests.
+/// Simulates memory corruption, for tests.
 #[cfg(test)]
 impl BackingKey {
     /// The bits of a symmetric key's slot, its material id and its key id.

@@ -19,7 +19,7 @@ pub enum Purpose {
     Caller(CallerSecret),
 }
 
-/// The secrets that a caller holds too.
+/// The kinds of secret that both Keyward and a caller know.
 #[derive(Clone, Copy, Debug)]
 pub enum CallerSecret {
     /// A secret access key.
@@ -31,7 +31,7 @@ pub enum CallerSecret {
 }
 
 impl Purpose {
-    /// Stored tokens are bound to these texts.
+    /// Returns the label that sealed tokens are bound to. Stored tokens depend on these texts.
     pub(crate) fn label(self) -> Cow<'static, str> {
         match self {
             Self::Authority => "keyward certificate authority".into(),
@@ -56,7 +56,7 @@ pub enum RegionKey {
 pub enum NewMaterial<'a> {
     /// From [`PlainMaterial::generate`].
     Generated(&'a PlainMaterial),
-    /// From its owner, in clear.
+    /// Plaintext material that the key's owner has supplied.
     Known(KeySpec, &'a [u8]),
     /// From ImportKeyMaterial.
     Imported {
@@ -71,7 +71,7 @@ pub enum NewMaterial<'a> {
     },
 }
 
-/// What a token should contain.
+/// The expected content of a sealed token.
 #[derive(Clone, Copy, Debug)]
 pub enum Sealed {
     /// This material of this key.
@@ -80,7 +80,7 @@ pub enum Sealed {
     TransferKey,
 }
 
-/// What leaves the node, and for whom.
+/// A secret to export from this node, and its recipient.
 pub enum Export<'a> {
     /// An open domain key, for a registered root of another node.
     DomainKey {
@@ -88,7 +88,7 @@ pub enum Export<'a> {
         id: DomainKeyId,
         /// The node that the connection has authenticated.
         node: NodeId,
-        /// Its request.
+        /// The reseal request of that node.
         request: &'a ResealRequest,
     },
     /// Open domain keys, for the Region's recovery key.
@@ -97,7 +97,7 @@ pub enum Export<'a> {
     ToRegion {
         /// The recipient.
         region: &'a Region,
-        /// What it gets.
+        /// The kind of secret that is sent.
         what: Transferred<'a>,
         /// The material, or the secret access key.
         token: &'a SealedToken,
@@ -139,7 +139,7 @@ pub enum Transferred<'a> {
 pub struct Import<'a> {
     /// This Region's private transfer key.
     pub own_key: &'a SealedToken,
-    /// The public one of the other Region.
+    /// The other Region's public transfer key.
     pub sender: &'a [u8],
     /// What the message must contain.
     pub what: Transferred<'a>,
@@ -153,7 +153,7 @@ pub struct Import<'a> {
 pub struct BatchImport<'a> {
     /// This Region's private transfer key.
     pub own_key: &'a SealedToken,
-    /// The public one of the other Region.
+    /// The other Region's public transfer key.
     pub sender: &'a [u8],
     /// What the message must contain, in this order.
     pub entries: &'a [BatchEntry],

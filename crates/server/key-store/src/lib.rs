@@ -57,7 +57,7 @@ pub trait Connector: Send + Sync + 'static {
 /// What a store has encrypted with AES-256-GCM.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreCiphertext {
-    /// 12 or 16 bytes.
+    /// The initialization vector: 12 or 16 bytes.
     pub iv: Vec<u8>,
     /// What a proxy needs to decrypt: at most 20 bytes. Empty for a token.
     pub metadata: Vec<u8>,

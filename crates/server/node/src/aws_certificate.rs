@@ -15,10 +15,10 @@ use tokio::sync::watch;
 use crate::config::Config;
 use crate::server::read_private_key;
 
-/// The interval between looks at the files.
+/// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
-/// The certificate's file and the key's.
+/// The paths of the certificate and of its private key.
 type Files = Option<(PathBuf, PathBuf)>;
 /// Differs once a file was written, replaced, or given another mode, or its link leads elsewhere.
 type Stamp = Vec<Option<(u64, u64, u64, i64, i64)>>;

@@ -37,9 +37,9 @@ const REJECTED_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What a node has left to do once it runs.
 pub enum Start {
-    /// Nothing, unless its record says that it has not entered yet.
+    /// The node has nothing left to do, unless its record says that it has not entered the Region.
     AsMember(Option<Box<Record>>),
-    /// It creates the Region.
+    /// The node is the founder, and must create the Region.
     AsFounder(Box<Draft>),
 }
 

@@ -82,7 +82,7 @@ impl NodeCredentials for Credentials {
                 self.ca_file.display()
             ));
         }
-        // A symbolic link stays one.
+        // Resolve symbolic links, so that the target is replaced and the link is kept.
         let path = fs::canonicalize(&self.ca_file).unwrap_or_else(|_| self.ca_file.clone());
         replace_file(&path, pem::encode("CERTIFICATE", certificate).as_bytes())
             .map_err(|e| format!("{}: {e}", path.display()))?;

@@ -34,7 +34,7 @@ pub struct Development {
     pub fixed_access_key: Option<PrincipalArn>,
     /// The callers whose certificates the node renews while it leads.
     pub callers: Vec<CallerFiles>,
-    /// What else it accepts and reports.
+    /// The options with which the node imitates an emulator.
     pub emulation: Emulation,
 }
 
@@ -43,9 +43,9 @@ pub struct Development {
 pub struct CallerFiles {
     /// The principal.
     pub arn: PrincipalArn,
-    /// Its certificate, which is replaced.
+    /// The principal's certificate file, which each renewal replaces.
     pub certificate: PathBuf,
-    /// Its private key, which stays.
+    /// The principal's private key file, which renewals do not change.
     pub private_key: PathBuf,
 }
 

@@ -370,7 +370,7 @@ pub fn write_pin(
         changes.push((file, mode, Part { pin: Some(pin), ..part }.text(&name)?));
     }
     for (file, mode, text) in changes {
-        // A symbolic link stays one.
+        // Resolve symbolic links, so that the target is replaced and the link is kept.
         let replaced = fs::canonicalize(file)
             .and_then(|path| AtomicFile::with_mode(&path, mode)?.write(text.as_bytes()));
         replaced.map_err(|e| {

@@ -51,7 +51,7 @@ impl RecordedRoot {
         Self { id, token: spec.take_notes(), spec, shares }
     }
 
-    /// Returns the root as it is opened.
+    /// Returns the spec for opening the root, including what is known about its token.
     fn complete(&self) -> RootSpec {
         self.spec.with_notes(&self.id, &self.token)
     }

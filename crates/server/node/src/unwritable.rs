@@ -20,7 +20,7 @@ use crate::{notify, observe};
 /// How long the cause is reported. By default, Prometheus scrapes once a minute.
 const REPORT_TIME: Duration = Duration::from_secs(70);
 const PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// About what a start writes.
+/// The size of the test write: roughly as much as a node writes when it starts.
 const PROBE_BYTES: usize = 4 << 20;
 
 /// Reports the cause at `observe.listen`, until the disks take writes again or the time is over. Returns at

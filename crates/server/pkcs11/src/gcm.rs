@@ -16,7 +16,7 @@ const APPENDED_BYTES: usize = 16;
 /// Where the initialization vector comes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Iv {
-    /// The caller gives it.
+    /// The caller supplies the IV.
     Given,
     /// The caller gives zeros, and the token overwrites them (AWS CloudHSM).
     Overwritten,

@@ -20,7 +20,7 @@ pub(crate) fn private_template(both: &[Attribute]) -> Vec<Attribute> {
     [both, &own].concat()
 }
 
-/// Returns the public and the private object.
+/// Generates a signing key pair. Returns the handles of the public and the private key.
 pub(crate) fn generate(
     session: &Session,
     mechanism: &Mechanism<'_>,

@@ -94,12 +94,12 @@ pub enum PeerRequest<E: NodeEnv> {
     RejectDisk {
         /// The receiver's `boot` number, which identifies the start that was checked.
         boot: u64,
-        /// Why, and what to do.
+        /// Why the disk is rejected, and what the operator should do.
         reason: String,
     },
     /// Excludes the receiver, because the Region was recovered without it (`recover.rs`).
     RejectLostNode {
-        /// Why, and what to do.
+        /// Why the node is excluded, and what the operator should do.
         reason: String,
     },
     /// Asks whether the sender's disk is stale. The sender has just started, or has no leader.

@@ -141,9 +141,10 @@ pub struct Node<E: NodeEnv> {
     expects_members: AtomicBool,
     /// See [`Self::add_reported_keys`].
     reported_keys: Mutex<BTreeMap<NodeId, keyward_state::NodeKey>>,
-    /// How often such a node has said that this node is lost, and this node continued.
+    /// The number of times that a recovered or restored node has declared this node lost, and this
+    /// node kept running.
     rejected_exclusions: AtomicU64,
-    /// Such a node, if it has said so while this node had no leader.
+    /// The recovered or restored node that has declared this node lost while it had no leader.
     given_up_by: Mutex<Option<NodeId>>,
     /// Notified when a change requests a fence.
     fence_requested: Notify,

@@ -23,7 +23,7 @@ use crate::types::{
 
 /// A type that is stored and sent in a form of Keyward's own.
 pub trait Wire: Sized {
-    /// What is encoded.
+    /// The serializable form of the type.
     type Form: Serialize + DeserializeOwned;
 
     /// Converts the value to its form.

@@ -7,12 +7,12 @@ use std::sync::{Arc, OnceLock};
 use keyward_state::{Batch, CommandId, Envelope, Outcome, Place, State, apply};
 use parking_lot::Mutex;
 
-/// What surrounds a command that has succeeded.
+/// The context of a command that was applied successfully.
 #[derive(Clone)]
 pub struct Witnessed {
-    /// The state that it has changed.
+    /// The state before the command.
     pub before: Arc<State>,
-    /// The place of the state after it.
+    /// The place of the state after the command.
     pub place: Option<Place>,
 }
 
@@ -35,7 +35,7 @@ impl Witnesses {
         Witness { all: Arc::clone(self), id, slot }
     }
 
-    /// Applies a command, and tells its witness.
+    /// Applies a command. If a witness waits for it and it succeeds, records its context.
     pub(crate) fn apply(
         &self,
         state: &mut State,

@@ -68,7 +68,7 @@ pub enum RegionRequest {
         /// The key.
         #[serde(with = "codec::Requires::<18>")]
         key: KeyId,
-        /// The place.
+        /// The position in the feed after which changes are wanted.
         after: Cursor,
     },
 }

@@ -213,7 +213,7 @@ struct ValidChanges {
     entities: Vec<keyward_state::Entity>,
     views: Vec<KeyView>,
     access_keys: Vec<AccessKeyUpdate>,
-    /// Why the first other change is invalid.
+    /// The error of the first change that has failed its checks.
     invalid: Option<KmsError>,
 }
 

@@ -177,7 +177,7 @@ impl RootOptions for AwsKmsOptions {
 struct KmsKey {
     /// The root's file.
     path: PathBuf,
-    /// The option `key_arn`.
+    /// The value of the option `key_arn`.
     named: String,
     region: String,
     endpoint: Endpoint,
@@ -192,7 +192,7 @@ fn error_code(members: &Value) -> Option<&str> {
     members["__type"].as_str()?.rsplit('#').next()
 }
 
-/// Returns whether a response is an error that may pass by itself.
+/// Returns whether a response is a transient error: throttling, or a server error.
 fn passes(status: u16, body: &[u8]) -> bool {
     matches!(status, 429 | 500 | 502..=504)
         || error_code(&serde_json::from_slice(body).unwrap_or_default())

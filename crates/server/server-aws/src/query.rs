@@ -118,7 +118,7 @@ fn escape(out: &mut String, text: &str) {
             '>' => out.push_str("&gt;"),
             '\r' => out.push_str("&#13;"),
             '\t' | '\n' | ' '..='\u{FFFD}' | '\u{10000}'.. => out.push(character),
-            // XML cannot express the others.
+            // XML cannot represent any other character.
             _ => out.push(char::REPLACEMENT_CHARACTER),
         }
     }

@@ -35,7 +35,7 @@ impl Serialize for Member<'_> {
                 }
             }
             Self(_, Json::Array(items)) => out.collect_seq(items.iter().map(|item| Self("", item))),
-            // Users name the members of `Tags`.
+            // The member names of `Tags` are chosen by users, so they get no special treatment.
             Self(name, Json::Object(members)) if name != "Tags" => {
                 out.collect_map(members.iter().map(|(name, value)| (name, Self(name, value))))
             }

@@ -16,7 +16,7 @@ use crate::sigv4::{Service, http_date};
 
 /// The response header with the request id, under which the audit trail records the request.
 const X_AMZN_REQUEST_ID: HeaderName = HeaderName::from_static("x-amzn-requestid");
-/// AWS's spelling of that header.
+/// The name of the request id header, capitalized as AWS does.
 pub(crate) const REQUEST_ID_SPELLING: &str = "x-amzn-RequestId";
 
 /// A protocol of AWS.
@@ -26,7 +26,7 @@ pub(crate) enum Protocol {
     Json,
     /// The Query protocol of STS and IAM: requests are form-encoded, and responses are XML.
     Query(Service),
-    /// The same, with responses in JSON.
+    /// The Query protocol, with responses in JSON.
     QueryJson(Service),
 }
 

@@ -5,7 +5,7 @@ use keyward_model::KmsError;
 use keyward_model::limits::INVOCATION_ID_HEADER;
 use keyward_service::InvocationId;
 
-/// Its value is like `attempt=2; max=5`.
+/// The header in which AWS SDKs number their attempts, such as `attempt=2; max=5`.
 const ATTEMPT_HEADER: &str = "amz-sdk-request";
 const EARLIER_ATTEMPT: &str =
     "If the call makes a change, an earlier attempt of it may have taken effect.";

@@ -131,7 +131,7 @@ impl<'a> SignedRequest<'a> {
             authorization.credential().map_err(malformed)?;
         let query = match head.uri.query().map(parse_query) {
             None => String::new(),
-            // The canonical form leaves that parameter out.
+            // The canonical query omits `X-Amz-Signature`, so only a presigned URL may contain it.
             Some(Some(query)) if presigned.is_some() || !query.contains_key("X-Amz-Signature") => {
                 canonical_query(&query)
             }

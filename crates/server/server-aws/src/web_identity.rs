@@ -28,7 +28,7 @@ pub(crate) fn may_be_called_by(head: &Parts) -> bool {
         && Service::of_request(head) == Service::Sts
 }
 
-/// Returns whether a form calls the action.
+/// Returns whether a form-encoded request calls AssumeRoleWithWebIdentity.
 pub(crate) fn is_called_by(form: &[u8]) -> bool {
     aws_action(Service::Sts, form).is_some_and(|(name, _)| name == ACTION)
 }

@@ -65,7 +65,7 @@ pub(crate) struct CallFuture {
     request_id: [u8; 16],
     /// When the head was read, in boot time.
     read: Duration,
-    /// From then until the first poll. The time in which a slow body arrives does not count.
+    /// The time from reading the head until the first poll. Waiting for a slow body does not count.
     waited: Option<Duration>,
     step: Step,
 }

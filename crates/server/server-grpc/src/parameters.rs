@@ -39,7 +39,7 @@ impl Plain for Vec<String> {
     }
 }
 
-/// The default form.
+/// Records a field as plain text. This is the default form.
 pub(crate) fn text(field: &impl Plain) -> Option<String> {
     field.text()
 }

@@ -97,7 +97,7 @@ pub struct GrpcTransport {
 #[derive(Default)]
 struct Channels {
     open: BTreeMap<(NodeId, String), Channel>,
-    /// [`Terminator::replacements`] when they were opened.
+    /// The value of [`Terminator::replacements`] when the channels were opened.
     replacements: u64,
 }
 

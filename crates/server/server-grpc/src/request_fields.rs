@@ -64,7 +64,7 @@ fn add_fields(
             (Type::String, _) if !crate::adapters::SECRET_FIELDS.contains(&field.name()) => {
                 str::from_utf8(bytes).ok()?.to_owned()
             }
-            // Its signature differs in each attempt.
+            // The signature of a signing request differs in each attempt, so record its key's hash.
             (Type::Bytes, _) if field.name() == "CertificateSigningRequest" => {
                 name = keyward_service::PUBLIC_KEY_FIELD.to_owned();
                 requested_key_sha256(bytes).unwrap_or_else(|_| "invalid".to_owned())

@@ -81,7 +81,7 @@ impl KmipServer {
     }
 }
 
-/// Keeps the port's certificate the same as the Region's.
+/// Keeps the certificate of the KMIP port in sync with the one in the Region's state.
 struct PortCertificate<'a> {
     kms: &'a Kms<RealEnv>,
     terminator: &'a Terminator,

@@ -1,4 +1,4 @@
-//! One client's batches, and their calls.
+//! Serves the request batches of one KMIP client.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

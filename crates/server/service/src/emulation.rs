@@ -40,9 +40,9 @@ pub struct WatchedCall {
     /// The ids of its keys.
     pub keys: Vec<String>,
     pub user_agent: String,
-    /// The same for equal requests. It is too short to confirm a guess at a request.
+    /// A fingerprint that equal requests share. It is too short to confirm a guess at a request.
     pub fingerprint: u16,
-    /// The same for the attempts of one call of an SDK.
+    /// The invocation id, which all attempts of one SDK call share.
     pub invocation: Option<String>,
     /// What AWS charges for it, in US dollars.
     pub price: f64,

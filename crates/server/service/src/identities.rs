@@ -45,7 +45,7 @@ pub struct Identities<E: NodeEnv> {
     action_limits: ActionLimits,
     /// The policies that services have sent.
     resource_policies: ResourcePolicies,
-    /// Counts in hours, and not in seconds.
+    /// Rate-limits the warning about unrestricted services. It is given hours instead of seconds.
     unrestricted_service_log: keyward_env::LogLimit,
 }
 

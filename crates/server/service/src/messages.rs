@@ -216,7 +216,7 @@ pub struct NodeFaults {
     /// When the node has last opened all its stored key material.
     #[serde(with = "keyward_state::codec::Since::<12>")]
     pub material_checked: Option<keyward_model::Timestamp>,
-    /// The space of its directories.
+    /// The disk space of the node's directories.
     #[serde(with = "keyward_state::codec::Since::<18>")]
     pub disks: Vec<DiskSpace>,
 }
@@ -255,7 +255,7 @@ pub(crate) enum TrailRequest {
 /// Which audit records may be removed.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub struct Pruning {
-    /// Younger records stay.
+    /// Records are kept for at least this many days.
     pub keep_days: u32,
     /// Whether records may go that no backup job has copied.
     pub without_backup: bool,

@@ -72,7 +72,7 @@ pub(crate) struct Attempt<'a, E: NodeEnv> {
     trace: &'a Trace,
     /// When the attempt began, in boot time.
     pub(crate) began: Duration,
-    /// The same in Region time.
+    /// When the attempt began, in Region time.
     date: Timestamp,
     pub(crate) deadline: Duration,
     /// Whether an approver has confirmed that the holder of a new certificate made its key.
@@ -279,7 +279,7 @@ async fn under_lease<E: NodeEnv, K: Kind<E>>(
                     replacing.as_ref().map(|it| it(attempt.state)).unwrap_or_default(),
                 );
             }
-            // 11. Handler. Its change names its author.
+            // 11. Handler. Any change that it makes records this call as its author.
             let handler = pin!(call.execute(attempt, permit));
             within(attempt.invocation, pin!(authored(author, handler))).await
         }

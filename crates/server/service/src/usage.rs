@@ -57,7 +57,7 @@ impl Default for UsageCounters {
 impl UsageCounters {
     fn add(&self, hour: Hour, series: Series, counts: Counts) {
         let principal = series.principal.as_ref().map_or("", |arn| arn.as_str());
-        // Key ids are random.
+        // Key ids are random, so one byte is enough to spread keys over the shards.
         let key = series.key.map_or(0, |(id, _)| id.bytes()[15]);
         let hash = crc32fast::hash(principal.as_bytes()) ^ u32::from(key);
         let mut shard = self.shards[hash as usize % SHARDS].lock();
@@ -159,7 +159,7 @@ impl<E: NodeEnv> Usage<E> {
         Ok(())
     }
 
-    /// Has every node flush its calls. Returns the nodes that did not do so within `timeout`.
+    /// Asks every node to flush its calls. Returns the nodes that did not do so within `timeout`.
     pub(crate) async fn flush_usage_of_all_nodes(&self, timeout: Duration) -> Vec<NodeId> {
         let flush = |Member { node, address, .. }| async move {
             let is_flushed = match node == self.host.node.id() {

@@ -574,7 +574,7 @@ pub enum Command {
         by: PrincipalArn,
         /// The decision.
         approved: bool,
-        /// What else the second person has proved.
+        /// What the approver has proved, besides their ARN.
         #[serde(with = "crate::codec::Since::<5>")]
         proof: ApproverProof,
     },
@@ -762,7 +762,7 @@ pub enum Command {
     },
     /// Dismisses the conflicts that an operator has seen.
     DismissConflicts {
-        /// [`crate::Conflicts::count`] at that time.
+        /// The value of [`crate::Conflicts::count`] when the operator saw the conflicts.
         #[serde(with = "crate::codec::Requires::<10>")]
         count: u64,
     },

@@ -20,7 +20,7 @@ use crate::state::State;
 /// A value before and after a change. If both are the same, the change only depends on it.
 #[derive(Debug, PartialEq, Eq)]
 pub struct Effect<'a> {
-    /// Its name.
+    /// The name of the value.
     pub what: Cow<'a, str>,
     /// `None` if it does not exist yet.
     pub before: Option<Cow<'a, str>>,

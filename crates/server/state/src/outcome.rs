@@ -18,18 +18,18 @@ pub enum ApprovalStatus {
     Void(#[serde(with = "crate::codec::Requires::<18>")] VoidCause),
 }
 
-/// Why a request has lapsed.
+/// Why an approval request has become void.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum VoidCause {
-    /// Something that its review shows has changed.
+    /// Something that the request's review shows has changed.
     Outdated,
-    /// Its approver's word no longer counts.
+    /// The approver was disabled, or has lost a certificate.
     ApproverRevoked,
     /// The two-person rule was replaced, and may have other approvers.
     RuleChanged,
     /// A change that no backup has may have used or denied it.
     Restored,
-    /// Nobody knows how long it has lasted.
+    /// Region time was set back, so the age of the request is unknown.
     TimeReturned,
 }
 
@@ -73,34 +73,36 @@ pub type Outcome = Result<Reply, KmsError>;
 pub enum Reply {
     /// Success, without further data.
     Done,
-    /// Of AdvanceClock: the new offset of the clock, in milliseconds.
+    /// The reply to AdvanceClock: the new offset of the clock, in milliseconds.
     ClockOffset(i64),
-    /// Of Invite.
+    /// The reply to Invite.
     Invited {
         /// The id that the node gets.
         node: NodeId,
         /// When the invitation expires.
         expires: Timestamp,
     },
-    /// Of UseInvitation: the id that the node gets.
+    /// The reply to UseInvitation: the id that the node gets.
     Node(NodeId),
-    /// Of ScheduleDeletion: the deletion date.
+    /// The reply to ScheduleDeletion: the deletion date.
     DeletionDate(Timestamp),
-    /// Of IntroduceMaterial: the pending material. Not the command's material if a rotation was
-    /// already under way.
+    /// The reply to IntroduceMaterial: the pending material. Not the command's material if a
+    /// rotation was already under way.
     Introduced(KeyMaterialId),
-    /// Of ScheduleDeletion, for a primary key with replicas: the waiting period begins when the
-    /// last replica is deleted.
+    /// The reply to ScheduleDeletion, for a primary key with replicas: the waiting period begins
+    /// when the last replica is deleted.
     WaitsForReplicas,
-    /// Of ChangeEntity, for a policy: the number of its last version, and the time of the change.
+    /// The reply to ChangeEntity, for a policy: the number of its last version, and the time of the
+    /// change.
     PolicyVersion(u32, Timestamp),
-    /// Of UseApproval: the approval's id and status.
+    /// The reply to UseApproval: the approval's id and status.
     Approval(String, ApprovalStatus),
-    /// Of any command of a call: another attempt has made the change, so this one did nothing.
+    /// The reply to any command of a call: another attempt has made the change, so this one did
+    /// nothing.
     Overtaken(#[serde(with = "crate::codec::Requires::<6>")] ()),
-    /// Of the creation of a custom key store: its id.
+    /// The reply to the creation of a custom key store: its id.
     KeyStore(#[serde(with = "crate::codec::Requires::<9>")] keyward_model::CustomKeyStoreId),
-    /// Of ClaimLogin.
+    /// The reply to ClaimLogin.
     Login(#[serde(with = "crate::codec::Requires::<9>")] ClaimResult),
 }
 

@@ -26,23 +26,23 @@ pub(crate) enum Urgency {
 /// What a restore does with the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Restore {
-    /// Snapshots lack them.
+    /// The rows are not in snapshots.
     Omits,
-    /// They come back as the backup has them.
+    /// The rows are restored exactly as they are in the backup.
     Keeps,
-    /// It can end them, or merge those of other sources.
+    /// A restore can end the rows, or merge those of other sources.
     Changes,
 }
 
 /// What a link does with the rows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Link {
-    /// They have places in the feed, and those of other Regions are merged.
+    /// The rows are sent in the feed, and those of other Regions are merged.
     Sends,
     /// They have no place in the feed, but merging can write them. The shared properties and the
     /// material of a multi-Region key travel with its replication row.
     Changes,
-    /// Merging never writes them.
+    /// Merging a feed never writes the rows.
     Ignores,
 }
 

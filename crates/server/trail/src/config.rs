@@ -63,7 +63,7 @@ pub enum SyncMode {
     /// survives the death of the process, but a power failure can lose the last 100 ms.
     #[default]
     Soon,
-    /// Before the call completes.
+    /// Each record is synced before its call completes.
     Always,
 }
 

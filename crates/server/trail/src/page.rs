@@ -28,7 +28,7 @@ pub struct RecordPage {
     pub remaining: Option<Range<u64>>,
 }
 
-/// Returns the first matching records among `left`.
+/// Returns a page of the first matching records whose sequence numbers are in `left`.
 pub(crate) fn read_page(
     trail: &TrailInner,
     filter: &Filter,

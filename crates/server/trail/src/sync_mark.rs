@@ -13,7 +13,7 @@ use keyward_audit::{ChainHash, ChainHead, Files, SegmentFile};
 use parking_lot::Mutex;
 
 const FILE_NAME: &str = "audit.synced";
-/// The offsets of the copies.
+/// The file offsets of the two copies of the mark.
 const COPIES: [u64; 2] = [0, 4096];
 /// A copy has the segment's first sequence number, the head's number and hash, and a CRC-32.
 const COPY_BYTES: usize = 8 + 8 + 32 + 4;
@@ -58,7 +58,7 @@ impl SyncMark {
         if current.1 {
             *current = (1 - current.0, false);
             drop(current);
-            // As in `raise`.
+            // The records are on disk even if this fails, and a lower mark is still true.
             let _ = self.file.sync();
         }
     }

@@ -274,7 +274,7 @@ impl SegmentWriter {
                 {
                     return Ok(None);
                 }
-                // The other file may be evidence.
+                // Keep the file that is now at this path, because it may be evidence.
                 segment::damaged_path(&*self.files, &self.dir, segment.first.sequence)
                     .and_then(|kept| self.files.rename(&segment.path, &kept))
                     .map_err(to_error("rename"))?;

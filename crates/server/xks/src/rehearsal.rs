@@ -41,17 +41,17 @@ const REQUEST_BYTES_MAX: usize = 32 << 10;
 /// How the proxy responds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Behavior {
-    /// Correctly.
+    /// The proxy responds correctly.
     Healthy,
-    /// Correctly, after this time.
+    /// The proxy responds correctly after this delay.
     Slow(Duration),
-    /// Not before the behavior changes.
+    /// The proxy does not respond until its behavior is changed.
     Hang,
-    /// It closes every connection.
+    /// The proxy closes every connection.
     Gone,
-    /// With a wrong plaintext or a wrong integrity value. Its health checks succeed.
+    /// The proxy returns a wrong plaintext or a wrong integrity value. Its health checks succeed.
     Wrong,
-    /// With something that is not JSON.
+    /// The proxy returns something that is not JSON.
     Malformed,
 }
 

@@ -29,11 +29,11 @@ const DOWNLOADS: usize = 8;
 pub struct Choice<'a> {
     /// The snapshot to begin with.
     pub name: Option<&'a str>,
-    /// The time to end with.
+    /// The point in time up to which changes are wanted.
     pub at: Option<Timestamp>,
 }
 
-/// What becomes of the parts after one that is missing or unusable.
+/// How to treat the parts that follow a missing or unusable one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Gaps {
     Stop,
@@ -51,7 +51,7 @@ pub struct Chain<'a> {
     orphan: Option<&'a StoredPart>,
 }
 
-/// How far parts have continued a snapshot.
+/// The result of applying a store's parts to a snapshot.
 pub struct Joined {
     /// Describes the state that was reached.
     pub header: Header,

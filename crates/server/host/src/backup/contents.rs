@@ -37,7 +37,7 @@ pub struct FetchArgs {
     store: StoreArgs,
 }
 
-/// All that a store has.
+/// The contents of a backup store: its manifest, catalog and audit trails.
 pub struct Contents {
     pub manifest: Option<Manifest>,
     pub catalog: StoreCatalog,

@@ -65,7 +65,7 @@ pub struct Wanted {
 
 /// A restore whose sources are named.
 pub struct Restore {
-    /// Has the base if that is a file, and the further files and data directories.
+    /// The files and data directories to restore from, including the base if it is a file.
     pub args: RestoreArgs,
     pub stores: Vec<Store>,
     pub wanted: Wanted,
@@ -163,7 +163,7 @@ impl Restore {
         for store in named {
             stores.push(StoreSource::read(store).await?);
         }
-        // It may be a volume that is not mounted, and the other stores may be behind it.
+        // An empty store may be an unmounted volume, with newer backups than the other stores.
         if let Some(empty) = stores.iter().find(|it| it.newest().is_none() && stores.len() > 1) {
             return Err(Failure::new(format!("{} has no snapshot", empty.store.url("")))
                 .next("correct its name, or mount its volume. If its backups are gone, omit it"));

@@ -195,7 +195,7 @@ fn snapshot_row(
     ]
 }
 
-/// What the check of a trail has found. The last three count records.
+/// The result of checking an audit trail. The last three fields count records.
 struct CheckedTrail {
     is_intact: bool,
     records: std::ops::Range<u64>,
@@ -228,7 +228,7 @@ const fn status(is_intact: bool) -> &'static str {
 
 /// Who may have signed a snapshot.
 struct Authorities<'a> {
-    /// Those of `--ca`.
+    /// The authorities given with `--ca`.
     pinned: Option<Vec<Vec<u8>>>,
     manifest: Option<&'a Manifest>,
 }

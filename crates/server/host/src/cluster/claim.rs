@@ -77,7 +77,7 @@ impl Certificates {
     }
 }
 
-/// The holder of a key.
+/// The owner of a private key, who claims a certificate for it.
 struct Claimant<'a> {
     endpoints: &'a [String],
     private_key: keyward_input::Bytes,
@@ -201,7 +201,8 @@ impl ClaimArgs {
         Ok(["ca.pem", "certificate.pem"].map(|name| out.join(name)))
     }
 
-    /// Also returns whether it has fetched the certificates.
+    /// Returns the certificates, and whether they had to be fetched. Existing ones are reused
+    /// unless they are due for renewal.
     async fn obtain(&self, claimant: &Claimant<'_>) -> Result<(Certificates, bool), Failure> {
         let [ca_file, certificate_file] = self.files()?;
         let existing =

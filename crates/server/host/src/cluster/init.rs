@@ -119,7 +119,7 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     let directory = match &args.operator_out {
         Some(directory) => absolute(directory)?,
         None if config_path.exists() => config_path.parent().unwrap_or(Path::new("/")).to_owned(),
-        // The variables are the whole configuration.
+        // There is no configuration file: all settings come from environment variables.
         None => config.tls.certificate.parent().unwrap_or(Path::new("/")).to_owned(),
     };
     create_directory(&directory, 0o750)?;

@@ -1,4 +1,4 @@
-//! The operator's word to the nodes that have `bootstrap.await_operator`.
+//! Sends the operator's go-ahead to the nodes that have `bootstrap.await_operator`.
 
 use std::path::Path;
 use std::time::Duration;

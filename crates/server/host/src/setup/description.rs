@@ -46,7 +46,7 @@ pub struct Wrong {
 }
 
 impl Wrong {
-    /// `path` has dots between its parts.
+    /// Creates an error about the setting at `path`, whose components are separated by dots.
     pub fn at(path: &str, why: impl Into<String>) -> Self {
         Self { path: path.split('.').map(str::to_owned).collect(), why: why.into() }
     }

@@ -31,7 +31,7 @@ pub fn write_private(file: &Path, content: &[u8]) -> Result<(), Failure> {
 }
 
 impl Directory {
-    /// Also takes the path of the description.
+    /// Opens a setup directory. `path` names the directory, or the description file in it.
     pub fn open(path: &Path) -> Result<Self, Failure> {
         let mut path = std::path::absolute(path).map_err(file_failure("find", path))?;
         if path.ends_with(DESCRIPTION) {
@@ -93,7 +93,8 @@ impl Directory {
         Ok(kit)
     }
 
-    /// Has the job's credentials while their copy here is valid. The job renews its own.
+    /// Returns the kit of the front machine. It includes the backup job's credentials as long as
+    /// the copy in this directory is valid. The job renews its own copy.
     pub fn front_kit(&self) -> Result<Kit, Failure> {
         let mut kit = Kit::new(FRONT, &self.description);
         for (key, name) in job::FILES {

@@ -121,7 +121,7 @@ async fn until_ready(address: SocketAddr) -> Result<(), Failure> {
 
 /// A machine on which a restore runs with the settings of a kit.
 pub struct Restoring {
-    /// Has the configuration for a dry run.
+    /// In a dry run, the temporary directory that holds the configuration.
     trial: Option<tempfile::TempDir>,
 }
 

@@ -44,7 +44,8 @@ impl Member {
         if is_word { settings::replaced(value, &self.host, HOST) } else { value.clone() }
     }
 
-    /// Returns its root as `[root]` of a description. No two nodes share the key in a token.
+    /// Returns the member's root settings as the `[root]` table of a description, without those
+    /// that are specific to the node. For example, no two nodes share a key in a token.
     pub fn root(&self) -> Table {
         let options = self.settings.iter().filter_map(|(name, value)| {
             let (key, value) = (name.strip_prefix("root.")?, self.for_any_host(value));
@@ -105,7 +106,7 @@ pub fn own_settings(
     Ok((agreed, disputed))
 }
 
-/// What a new node gets.
+/// The description for a new node, adjusted to the current settings of the members.
 pub struct Today {
     pub description: Description,
     /// Where the members differ from the operator's description.

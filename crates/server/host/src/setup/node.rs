@@ -13,7 +13,8 @@ use super::settings::{self, Flat, flatten, is_in};
 
 pub const UNIT: &str = "keyward";
 const DIRECTORY: &str = "/etc/keyward";
-/// With other values, a node would not find its data, or be another node.
+/// The settings that must not change: the node would not find its data, or would become another
+/// node.
 const FIXED: [&str; 7] = [
     "node.region",
     "node.advertise",
@@ -24,7 +25,7 @@ const FIXED: [&str; 7] = [
     "tls.authority",
 ];
 
-/// A machine, as a kit finds it.
+/// The configuration and the current state of the machine on which a kit is installed.
 pub struct Node {
     pub config: Config,
     pub text: String,

@@ -23,7 +23,7 @@ pub fn is_stamped(text: &str) -> bool {
     text.split_once('\n').is_some_and(|(_, rest)| stamped(rest) == text)
 }
 
-/// Who gets a file, and its permissions.
+/// The ownership and the permission bits of a file.
 #[derive(Clone, Copy)]
 pub struct Access(pub &'static str, pub u32);
 

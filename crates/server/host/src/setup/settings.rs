@@ -13,7 +13,8 @@ use super::description::{Description, Wrong, address};
 /// Stands for each node's host in the texts of `[root]` and `[settings]`.
 pub const HOST: &str = "{host}";
 const GRPC_PORT: u16 = 7100;
-/// These follow from other parts of a description, or belong to one node.
+/// The keys that `[settings]` must not contain. They are derived from other parts of the
+/// description, or are specific to one node.
 const NOT_SETTINGS: [&str; 5] = ["node.region", "node.advertise", "node.id", "root", "bootstrap"];
 
 /// Settings by their names with dots, such as `audit.sync`.

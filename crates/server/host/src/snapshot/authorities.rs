@@ -21,9 +21,9 @@ use super::restore_error::RestoreError;
 /// The replaced authorities whose private keys a snapshot has.
 #[derive(Default)]
 pub struct Succession {
-    /// Their own certificates, DER.
+    /// The certificates of the replaced authorities, DER.
     former: Vec<Vec<u8>>,
-    /// Their [`succession_chain`] to the snapshot's authority.
+    /// The [`succession_chain`] from the replaced authorities to the snapshot's authority.
     pub chain: Vec<Vec<u8>>,
 }
 

@@ -31,7 +31,7 @@ pub struct OfflineHsm {
     placeholder: RootId,
 }
 
-/// For [`OfflineHsm::open`], in a command that takes a recovery key.
+/// A hint to pass to [`OfflineHsm::open`] in commands that accept a recovery key.
 pub const OR_RECOVERY_KEY: &str =
     " A snapshot may also open with the recovery key: --recovery-key FILE";
 
@@ -95,7 +95,7 @@ impl OfflineHsm {
                 Ok(()) | Err(HsmError::DuplicateRoot(_)) => {}
                 Err(error) => return Err(Failure::from_error(error)),
             }
-            // It is gone after the first round.
+            // After the first iteration, the placeholder is already gone, so ignore the error.
             drop(self.hsm.remove_root(&self.placeholder));
         }
         Ok(Self { own: ids, unavailable, ..self })

@@ -102,15 +102,15 @@ pub struct LaterBackup {
 /// What backup stores have of the Region.
 #[derive(Default)]
 pub struct StoreContents {
-    /// Their paths or URLs.
+    /// The paths or URLs of the stores.
     pub url: String,
-    /// How many there are.
+    /// The number of stores.
     pub count: usize,
     /// When the newest snapshot was taken.
     pub newest_ms: Option<i64>,
     /// The ends of their histories, the newest first, except one that the restore has already.
     pub ends: Vec<StoredEnd>,
-    /// Each of their snapshots, without its parts.
+    /// All snapshots in the stores, without their parts.
     pub snapshots: Vec<StoredEnd>,
     /// The audit trails of each store. A node's later chain follows its earlier one.
     pub trails: Vec<Vec<StoredTrail>>,
@@ -144,7 +144,7 @@ pub struct Restored {
     pub keys: u64,
     /// The snapshots that end the histories which it has merged.
     pub merged: Vec<String>,
-    /// Why it could not merge others.
+    /// Why the other histories could not be merged.
     pub unmerged: Vec<String>,
     /// The first line of the plan.
     pub verdict: String,

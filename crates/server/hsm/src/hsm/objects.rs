@@ -18,7 +18,7 @@ const LABEL: &[u8] = b"keyward object key v1";
 /// A sealed object, and what opens it.
 #[derive(Clone, Copy)]
 pub struct StoredObject<'a> {
-    /// The material that the content names.
+    /// The key material that the sealed content refers to.
     pub key: &'a BackingKey,
     /// The id that the content is bound to.
     pub id: &'a str,

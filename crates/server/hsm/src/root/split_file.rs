@@ -20,7 +20,7 @@ const PREAMBLE: &str = "\
 version = 1
 ";
 
-/// What finds the other part of a root. The names and values are the provider's, and no secrets.
+/// Provider-specific names and values that locate the other part of a root. They are not secret.
 pub type RootBinding = BTreeMap<String, String>;
 
 /// The contents of the file.

@@ -14,15 +14,15 @@ use super::messages::{Request, Response};
 use super::waiting::Waiting;
 use super::{BootstrapSection, inputs};
 
-/// What the node is.
+/// The role in which the node answers bootstrap requests.
 pub enum Role {
-    /// It has no certificate yet.
+    /// The node has no certificate yet.
     Waiting(Arc<Waiting>),
     /// It runs.
     Member {
         /// The admissions of the other peers, if this node is the founder.
         admissions: Vec<(Key, Admission)>,
-        /// Whose certificates can be claimed.
+        /// The principals whose certificates can be claimed.
         principals: [PrincipalArn; 2],
         kms: Arc<Kms<RealEnv>>,
     },

@@ -38,9 +38,10 @@ const LOG_INTERVAL: Duration = Duration::from_secs(60);
 /// What the node shares with those who ask it.
 pub struct Waiting {
     peer: Mutex<Peer<Record>>,
-    /// What the node waits for, and when the log has said so.
+    /// What the node is waiting for, and when that was last logged.
     reason: Mutex<(String, Duration)>,
-    /// Whether the node may take part in a founding. The operator's word is on no disk, so it ends with a total loss.
+    /// Whether the node may take part in a founding. The operator's go-ahead is not stored on disk,
+    /// so it does not survive a total loss.
     is_released: AtomicBool,
 }
 

@@ -37,7 +37,7 @@ impl Drop for PrivateKey {
 pub struct Record {
     #[serde(skip)]
     path: PathBuf,
-    /// How far the node has come.
+    /// The node's progress through the bootstrap.
     pub standing: Standing,
     /// The node's key. Empty once the node has entered.
     pub key: PrivateKey,
@@ -45,7 +45,8 @@ pub struct Record {
     pub invitation: Option<[u8; 32]>,
     /// What the node needs to enter. `None` before it has a certificate, and once it has entered.
     pub entry: Option<Entry>,
-    /// These outlast the entry, because a retired node could say that this one has entered.
+    /// The members' keys from the invitation. They are kept after `entry` is cleared, because a
+    /// retired node could falsely report that this node has entered.
     #[serde(default)]
     member_keys: Vec<u8>,
 }

@@ -5,12 +5,12 @@ use std::time::Duration;
 /// How often the log repeats a fault.
 pub const REPEAT_FAULT: Duration = Duration::from_secs(60);
 
-/// The line that is due.
+/// The log message that an alarm should write now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Line {
     /// The condition holds.
     Raised,
-    /// It has ended, after a [`Line::Raised`].
+    /// The condition has ended, after a [`Line::Raised`] was logged.
     Cleared,
 }
 

@@ -43,7 +43,7 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, metrics: Option<Metrics>) {
         });
         RealEnv.sleep(INTERVAL).await;
     }
-    // A node that stops no longer knows.
+    // A stopping node no longer knows the state of the members, so remove their metrics.
     replace_series(metrics.as_ref(), "members", || {});
 }
 

@@ -27,7 +27,7 @@ const INTERVAL: Duration = Duration::from_secs(1);
 pub fn start(kms: &Arc<Kms<RealEnv>>, config: &Config, metrics: Option<&Metrics>) {
     let lag_max = Duration::from_secs(config.regions.alarm_seconds);
     RealEnv.spawn(watch_node(Arc::clone(kms), lag_max, metrics.cloned()));
-    // These can take seconds.
+    // These checks can take seconds, so each has its own task.
     RealEnv.spawn(root_cycle::watch(Arc::clone(kms), config.hsm.watch().probe_interval));
     RealEnv.spawn(members::watch(Arc::clone(kms), metrics.cloned()));
     RealEnv.spawn(space::watch(Arc::clone(kms), config.clone()));

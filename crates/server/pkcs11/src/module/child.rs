@@ -21,7 +21,7 @@ pub(super) const ARGUMENT: &str = "pkcs11_module";
 /// How long a module may take to finalize.
 pub(super) const EXIT_TIME: Duration = Duration::from_secs(1);
 
-/// Each call into the module holds this for reading.
+/// Each call into the module holds a read lock on this.
 static INSIDE: RwLock<()> = RwLock::new(());
 
 /// If this process was started for a PKCS#11 module, serves that and exits. Otherwise returns at once.

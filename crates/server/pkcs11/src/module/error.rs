@@ -95,7 +95,7 @@ pub(crate) enum Error {
     NotLoaded(String),
     #[error("{0}")]
     NotInitialized(String),
-    /// The call may have had its effect.
+    /// The module's process has ended. The call may still have taken effect.
     #[error("the module's process {0}")]
     Ended(String),
 }

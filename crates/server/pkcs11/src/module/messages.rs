@@ -61,7 +61,7 @@ pub(crate) enum Digest {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) enum Mechanism<'a> {
     AesKeyGen,
-    /// With a tag of 128 bits.
+    /// AES-GCM with a 128-bit tag.
     AesGcm {
         iv: &'a [u8],
         aad: &'a [u8],
@@ -71,7 +71,7 @@ pub(crate) enum Mechanism<'a> {
     RsaPkcsKeyPairGen,
     RsaPkcs,
     RsaPkcsOaep(Digest),
-    /// With a salt as long as the digest.
+    /// RSA-PSS with a salt as long as the digest.
     RsaPkcsPss(Digest),
     EccKeyPairGen,
     Ecdsa,

@@ -76,7 +76,7 @@ pub(crate) struct Module {
     /// The results of earlier logins.
     pins: Mutex<BTreeMap<TokenId, Arc<Mutex<PinGuard>>>>,
     claims: Mutex<BTreeMap<TokenId, Weak<TokenUser>>>,
-    /// Each root has a clone.
+    /// Counts the roots that use this module: each holds a clone of the `Arc`.
     roots: Arc<()>,
 }
 

@@ -36,11 +36,11 @@ pub(super) struct Process {
     /// Channels without a session.
     idle: Mutex<Vec<UnixStream>>,
     responses: AtomicU64,
-    /// Each slow call has a clone.
+    /// Counts the slow calls in progress: each holds a clone of the `Arc`.
     slow_calls: Arc<()>,
     /// The longest timeout of the module's roots, in seconds.
     patience: Arc<AtomicU64>,
-    /// Why it has ended.
+    /// Why the process has ended, once it has.
     end: OnceLock<String>,
 }
 
@@ -63,7 +63,7 @@ fn spawn(module: &Path) -> io::Result<(Child, UnixStream)> {
 }
 
 impl Process {
-    /// Returns once the module is initialized.
+    /// Starts a process for the module, and waits until the module is initialized.
     pub(super) fn start(module: &Path, patience: &Arc<AtomicU64>) -> Result<Arc<Self>, Error> {
         let (child, control) = spawn(module)
             .map_err(|error| Error::NotLoaded(format!("cannot start a process for it: {error}")))?;

@@ -117,7 +117,7 @@ impl Session {
         self.call(Call::Generate(*mechanism, Template::new(template)?))?.value()
     }
 
-    /// Returns the public and the private object.
+    /// Generates a key pair. Returns the handles of the public and the private key.
     pub(crate) fn generate_key_pair(
         &self,
         mechanism: &Mechanism<'_>,

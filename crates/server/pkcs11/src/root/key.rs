@@ -274,7 +274,7 @@ impl<'a> KeyMaker<'a> {
         Ok(key)
     }
 
-    /// Many TPMs stop at 2048 bits.
+    /// Generates a 3072-bit RSA key pair, or else a 2048-bit one, which is the limit of many TPMs.
     fn largest_rsa(&self, label: &str, usage: RsaUse) -> Result<[ObjectHandle; 2], SessionError> {
         let generate = |bits| rsa::generate(self.session, label, usage, bits, self.permanent);
         Ok(generate(3072).or_else(|_| generate(2048))?)

@@ -53,7 +53,7 @@ impl Pin {
     }
 }
 
-/// The PIN in a source.
+/// The PIN that was read from a source, and how earlier releases read it.
 pub(super) struct Spellings {
     pin: Secret,
     /// What earlier releases read in the same file, for example with a carriage return. The token

@@ -45,7 +45,7 @@ pub(crate) fn rsa_spki(modulus: &[u8], exponent: &[u8]) -> Vec<u8> {
     der(0x30, &[&RSA_ENCRYPTION, &der(0x03, &[&[0], &key])])
 }
 
-/// The one use of a key.
+/// The single purpose for which an RSA key may be used.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum RsaUse {
     Decrypt,

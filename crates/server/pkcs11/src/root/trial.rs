@@ -24,7 +24,7 @@ pub(super) struct Trial<'a> {
 }
 
 impl<'a> Trial<'a> {
-    /// With `named`, tries only that mechanism.
+    /// Creates a trial of the mechanisms that the token offers, or only of `named` if it is given.
     pub(super) fn new(
         session: &'a Session,
         entropy: &'a dyn Entropy,

@@ -14,7 +14,8 @@ use crate::module::{Error, ObjectHandle};
 
 /// A ciphertext is invalid if it fails this often as a forged one does, while the key passes a test after each failure.
 const DECRYPT_ATTEMPTS: usize = 6;
-/// For so long after a token has failed a good ciphertext like a forged one, its general errors prove nothing.
+/// After a token has rejected a valid ciphertext as if it were forged, its general errors do not
+/// count as evidence of forgery for this long.
 const DISTRUST: Duration = Duration::from_secs(60);
 
 fn not_authentic() -> StoreError {

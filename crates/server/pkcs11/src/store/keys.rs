@@ -124,7 +124,7 @@ impl Worker<'_> {
         spki.ok_or_else(|| invalid_response("no public key"))
     }
 
-    /// Returns the handle of the public key.
+    /// Generates a signing key pair in the token, and returns the handle of the public key.
     fn generate_pair(
         &self,
         key: &TokenKey,

@@ -36,7 +36,7 @@ pub(super) struct Login {
     /// The module's epoch that the slot, the sessions and the handles belong to.
     pub(super) epoch: u64,
     pub(super) handles: Handles,
-    /// Who makes the IV in this token, once that is known.
+    /// Whether the caller or this token generates the IV, once that is known.
     pub(super) iv: OnceLock<gcm::Iv>,
     /// When the token last failed a good ciphertext in the same way as a forged one.
     pub(super) misjudged_at: Mutex<Option<Instant>>,

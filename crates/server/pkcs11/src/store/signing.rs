@@ -11,7 +11,7 @@ use super::error::invalid_response;
 use super::worker::Worker;
 use crate::module::{Digest, Mechanism, ObjectHandle};
 
-/// 65537.
+/// The RSA public exponent 65537, big-endian.
 pub(super) const RSA_EXPONENT: [u8; 3] = [1, 0, 1];
 const EC_PUBLIC_KEY: ObjectIdentifier = oid("1.2.840.10045.2.1");
 

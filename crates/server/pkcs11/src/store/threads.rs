@@ -16,7 +16,7 @@ type TokenName = (String, String, Option<String>);
 
 static THREADS: Mutex<BTreeMap<TokenName, usize>> = Mutex::new(BTreeMap::new());
 
-/// One of a token's threads.
+/// A permit to run one thread for a token.
 struct Permit(TokenName);
 
 impl Permit {

@@ -84,7 +84,7 @@ impl Intact {
     /// Returns whether a later batch follows the damaged one in a write-ahead log. Old content of
     /// the disk does not count, if its sequence numbers show that.
     pub(super) fn has_later_batch(&self, file: &[u8]) -> bool {
-        // A change takes more than a byte.
+        // Each change takes more than one byte, so the file's length bounds the sequence numbers.
         let later = self.sequence.map_or(0..u64::MAX, |last| {
             last.saturating_add(1)..last.saturating_add(file.len() as u64)
         });

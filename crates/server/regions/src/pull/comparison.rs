@@ -33,7 +33,7 @@ impl<L: LocalRegion> Puller<L> {
             return Err(unexpected());
         };
         if page.history != history || page.ca_certificate != peer.ca_certificate {
-            // The next pull deals with that.
+            // The other Region's history or authority has changed. The next pull handles that.
             return Ok(());
         }
         let mut entities = page.entities;

@@ -13,7 +13,7 @@ const BULK_MATERIALS: usize = 32;
 
 #[derive(Default)]
 pub(super) struct LookAhead {
-    /// All but the keys are applied up to here.
+    /// All changes except those of keys are applied up to this position.
     reached: Option<Cursor>,
     /// The keys have the next turn, so that a busy feed does not starve them.
     was_last: bool,

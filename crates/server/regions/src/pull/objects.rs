@@ -34,7 +34,7 @@ impl<L: LocalRegion> Puller<L> {
             {
                 break;
             }
-            // What this Region has already, or has purged, stays out of its log.
+            // Keep objects that this Region already has, or has purged, out of its Raft log.
             let mut invalid = None;
             page.objects.retain(|it| {
                 let row = state.received_object(key, it, state.date());

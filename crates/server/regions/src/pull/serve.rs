@@ -132,7 +132,8 @@ pub async fn serve_pull<L: LocalRegion>(
         let began_history = local.state().history_id() != state.history_id();
         local.links().update(from, |link| link.began_history = began_history);
         if !began_history {
-            // Its position must not count as a confirmation, nor move past changes that it lacks.
+            // The puller's position must not count as a confirmation, nor skip changes that it
+            // lacks.
             return RegionResponse::NotLeader;
         }
     }

@@ -27,7 +27,7 @@ pub use self::error::TpmError;
 use self::error::rc;
 use self::transport::Link;
 
-/// How often a call is tried while its error is a temporary one.
+/// The maximum number of attempts of a call that fails with a transient error.
 const ATTEMPTS: usize = 5;
 
 /// Where a TPM is.

@@ -28,7 +28,7 @@ const DISK_BYTES_MIN: u64 = 256 << 20;
 /// Where a node keeps the snapshots that it sends.
 pub(crate) struct Spools {
     pub(super) directory: PathBuf,
-    /// Only one is in memory, however many slow clients there are.
+    /// The snapshot that is spooled in memory. There is at most one, however many clients are slow.
     in_memory: Mutex<Weak<File>>,
 }
 

@@ -379,7 +379,7 @@ struct RecordedDenial {
 
 /// Returns what a record says of a finding besides its sentence: which statement did what.
 fn recorded_ground(ground: &Ground) -> [Pair<'_>; 4] {
-    /// A finding's sentence is no longer either.
+    /// The maximum length of each text. A finding's sentence has the same limit.
     const BYTES_MAX: usize = 500;
     fn text(text: &str) -> Value<'_> {
         if text.is_empty() {

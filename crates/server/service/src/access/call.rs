@@ -260,11 +260,11 @@ pub struct OperatorCall<C = Arc<Caller>> {
     pub(crate) deadline: Duration,
 }
 
-/// What the pipeline has decided about a call of KMS. From it follows who reads its record.
+/// The pipeline's decision about a KMS call, which determines who may read its audit record.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Standing {
     Unknown,
-    /// Its caller is no operator, and it is not allowed to use a key of another account.
+    /// The caller is not an operator, and has not been allowed to use another account's key.
     InOwnAccount,
     /// The policies have allowed it, also on a key of another account.
     AcrossAccounts,

@@ -20,7 +20,7 @@ use crate::searches::{Searcher, took_too_long};
 /// The results on a page, unless the request has `MaxItems`.
 const ITEMS_DEFAULT: u32 = 50;
 
-/// The time of a search.
+/// The clock and the deadline of a search.
 pub(super) struct Clock<'a> {
     /// Returns the boot time.
     now: &'a dyn Fn() -> Duration,

@@ -233,7 +233,7 @@ fn explanation(record: &Json, viewer: Option<AccountId>) -> Option<ExplainedCall
         reason_subject: reason_subject.map(str::to_owned),
         issuer: token.map(|token| format!("https://{}", token.issuer)),
         subject: token.map(|token| token.subject.to_owned()),
-        // It has values of both sides.
+        // The simulation contains values of both the caller and the resource.
         simulation: (sees_caller && sees_resource && hidden.is_empty())
             .then(|| simulation::simulation(record)),
     })
@@ -258,7 +258,7 @@ fn recorded_findings(denial: &Json, side: &str) -> Vec<(String, Ground)> {
     texts(&denial[format!("{side}Findings")]).enumerate().map(finding).collect()
 }
 
-/// Like [`remedy_of`], for a record.
+/// Like [`remedy_of`], but for a call in an audit record.
 fn recorded_remedy(error_code: Option<&str>, reason: Reason, by: DeniedBy) -> &'static str {
     match reason {
         Reason::Denied | Reason::Plain if error_code == Some("AccessDenied") => match by {

@@ -38,7 +38,7 @@ pub(super) fn token_name(trusted: TrustedSubject<'_>) -> String {
 /// Who can assume which role.
 pub(super) struct Roles<'a> {
     analysis: &'a Analysis,
-    /// All enabled principals, and the stranger.
+    /// All enabled principals, and the stranger, who stands for all other accounts.
     pub(super) all: Vec<Requester<'a>>,
     /// The places in `all` of those who can assume a role in one step.
     direct: RefCell<BTreeMap<*const Entity, Vec<usize>>>,

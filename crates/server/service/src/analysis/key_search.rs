@@ -89,7 +89,7 @@ fn named_key<'a>(viewer: &'a Viewer<'a>, text: &str) -> Result<View<'a>, KmsErro
 }
 
 struct Filter {
-    /// In lower case.
+    /// The text to search for, in lower case.
     text: Option<String>,
     tag_key: Option<String>,
     tag_value: Option<String>,

@@ -12,7 +12,7 @@ use super::policies::Analysis;
 use crate::access::authenticate::Identity;
 use crate::access::authorize::{Check, Requester};
 
-/// The name of that row.
+/// The name of the row that stands for all accounts which the resource does not name.
 pub(super) const EVERYBODY: &str = "*";
 
 /// Returns a user of an account that has no principals. Examples and placeholders do not use its id.
@@ -32,7 +32,7 @@ pub(super) fn stranger(state: &State) -> Option<Principal> {
 }
 
 impl Analysis {
-    /// Returns all enabled principals, and the stranger.
+    /// Returns all enabled principals, and the stranger, who stands for all other accounts.
     pub(super) fn everybody(&self) -> Vec<Requester<'_>> {
         let (state, mut all) = (&*self.state, self.requesters(String::new()));
         all.extend(self.stranger.iter().map(|principal| Requester {

@@ -48,7 +48,7 @@ type Answer = Result<(), String>;
 
 struct Questions<'a> {
     ctx: &'a ActionContext<'a>,
-    /// `None` on an async thread.
+    /// The clock of the search. `None` if the questions are answered on an async thread.
     clock: Option<&'a Clock<'a>>,
     decisions: Decisions,
     /// Becomes true if an async thread cannot find an answer.
@@ -121,8 +121,8 @@ impl<'a> Questions<'a> {
         Ok(response.into())
     }
 
-    /// Also returns whether the two-person rule guards the call. `key` is `Some(None)` for a key
-    /// that another account does not have.
+    /// Returns the answer for one action, and whether the two-person rule guards the call. `key` is
+    /// `Some(None)` for a key that another account does not have.
     fn ask(&self, name: &str, key: Option<Option<&Key>>) -> Result<(Answer, bool), KmsError> {
         let (state, identity) = (self.ctx.state, &self.ctx.requester.identity);
         let has_rule = state.approval_rule().is_some();

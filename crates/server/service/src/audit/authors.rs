@@ -37,7 +37,7 @@ impl Authorship {
         })
     }
 
-    /// Returns that of the running call.
+    /// Returns the authorship of the current call.
     pub(crate) fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Arc::clone).ok()
     }
@@ -47,7 +47,7 @@ impl Authorship {
         Self::current().filter(|it| !it.is_applied.load(Ordering::Relaxed))
     }
 
-    /// Like [`Self::pending`], unless the command only keeps the Region's books.
+    /// Like [`Self::pending`], but returns `None` for commands that are only internal bookkeeping.
     pub(crate) fn of(command: &Command, version: RegionVersion) -> Option<Arc<Self>> {
         match command {
             Command::ChangeNothing { .. }

@@ -274,7 +274,7 @@ impl Bucket {
         }
     }
 
-    /// Returns the rejection of a cold bucket.
+    /// Returns the rejection for a cold bucket, whose calls wait for the leader's first report.
     fn cold() -> Exhausted {
         Exhausted { retry_after: WAITER_RETRY_AFTER, cold: true, ask_leader: true }
     }

@@ -13,7 +13,7 @@ const VALID_FOR: Duration = Duration::from_millis(250);
 /// Throttled calls prolong a shortage at most this often, so that they rarely write.
 const PROLONG_INTERVAL: Duration = Duration::from_millis(10);
 
-/// A fact that holds until a time.
+/// A flag that stays set until a deadline.
 #[derive(Default)]
 struct Until(AtomicU64);
 

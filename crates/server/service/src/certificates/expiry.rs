@@ -28,11 +28,11 @@ pub struct Expiries {
     pub now: Timestamp,
     /// The certificate that this node presents.
     pub node: Expiry,
-    /// The last certificate of all operators.
+    /// The expiry of the longest-lived certificate of any enabled operator.
     pub operators: Expiry,
     /// The next certificate of an enabled principal of this Region that was not renewed.
     pub next_caller: Option<Timestamp>,
-    /// All such certificates that expire soon, the next one first.
+    /// The callers' certificates that expire soon and were not renewed, earliest first.
     pub expiring_callers: Vec<(Timestamp, PrincipalArn)>,
     /// The number of principals that were read.
     pub principals: usize,

@@ -16,7 +16,7 @@ use crate::access::call::OperatorCall;
 use crate::access::holders::{holders_of, holders_of_family};
 use crate::resolve::principal_arn;
 
-/// A family, for operators.
+/// A certificate family, as it is listed for operators.
 #[derive(Debug)]
 pub struct ListedFamily {
     /// The serial number of the first certificate.

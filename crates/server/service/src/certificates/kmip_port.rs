@@ -20,7 +20,8 @@ use crate::resolve::host_of;
 
 /// The most names in the certificate.
 const NAMES_MAX: usize = 100;
-/// Each client may need a new file, so operators hear of the end early.
+/// How many days before the expiry operators are warned. This is early, because each client may
+/// need a new file.
 const SOON_DAYS: u32 = 90;
 
 pub(crate) fn no_port_certificate() -> KmsError {

@@ -15,7 +15,7 @@ use crate::access::call::OperatorCall;
 use crate::access::holders::holders_of;
 use crate::errors::not_initialized;
 
-/// An outside authority, for operators.
+/// An outside authority, as it is shown to operators.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AuthorityInfo {
     /// The SHA-256 fingerprint of the certificate.

@@ -26,7 +26,7 @@ const ROW_BYTES_MAX: usize = 2 << 20;
 /// What follows a position in the journal.
 #[derive(Debug)]
 pub enum Changes {
-    /// Nothing yet.
+    /// There are no further changes yet.
     Nothing,
     /// A [`keyward_snapshot::Part`].
     Part(Vec<u8>),

@@ -43,7 +43,7 @@ const KMIP: &str = "kmip-certificate";
 pub(super) const BEHIND_TEXT: &str =
     "it has not applied the latest changes: check its disk, and its link to the leader";
 
-/// How long a fault may last before it is a finding, and the same for a link.
+/// How long a fault may last before it becomes a finding. Links have a longer grace period.
 const GRACE: Duration = Duration::from_secs(5);
 const LINK_GRACE: Duration = Duration::from_secs(30);
 /// Calls wait a little longer than this for a change.
@@ -52,7 +52,7 @@ pub(super) const LAG_MAX: Duration = Duration::from_secs(2);
 /// What a node has seen so far.
 #[derive(Default)]
 pub(super) struct Observations {
-    /// Since when each fault has lasted.
+    /// When each current fault began.
     since: BTreeMap<&'static str, Duration>,
     log: Lag,
     outage: Outage,
@@ -70,7 +70,7 @@ pub(super) struct Observations {
 /// Measures how long numbered work waits, one piece at a time.
 #[derive(Default)]
 struct Lag {
-    /// The piece, and when it was due.
+    /// The number of the work item being timed, and when it became due.
     goal: Option<(u64, Duration)>,
     was_late: bool,
 }
@@ -90,7 +90,7 @@ impl Lag {
 #[derive(Default)]
 struct Outage {
     since: Option<Duration>,
-    /// What calls waited for at the last look.
+    /// The fence index that calls were waiting for at the last check.
     fence: Option<u64>,
 }
 
@@ -244,7 +244,7 @@ impl<E: NodeEnv> Cluster<E> {
         ))
     }
 
-    /// Only the leader pulls, and so only it knows.
+    /// Reports the links that are silent or stuck. Only the leader pulls, so only it can tell.
     fn silent_links(&self, state: &State, seen: &mut Observations) -> Option<String> {
         if !self.host.node.leads() || state.is_rehearsal() {
             return None;

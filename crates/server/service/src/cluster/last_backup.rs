@@ -40,19 +40,20 @@ pub struct StoredBackup {
     pub has_audit: bool,
 }
 
-/// What has become of the Region since it recorded a backup.
+/// How the Region's current state relates to a backup that it has recorded.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SinceBackup {
-    /// It has all that the backup has.
+    /// The Region has all changes that are in the backup.
     Continued,
-    /// It has returned to older state.
+    /// The Region has gone back to an older state.
     Returned,
-    /// It has started from old disks, and has only learned that now.
+    /// The Region was started from old disks, and has only now found that out.
     BeganHistory,
 }
 
-/// A job's word releases key material, lets audit records go, and silences alerts. Under the two-person
-/// rule, an operator must not give that word alone, and only two can create a backup identity.
+/// A job's report releases key material, lets audit records go, and silences alerts. Under the
+/// two-person rule, an operator must not make that report alone, and only two can create a backup
+/// identity.
 pub(super) fn require_job(call: &OperatorCall) -> Result<(), KmsError> {
     let (state, caller) = (&call.state, &call.caller.principal);
     if state.version() < RegionVersion::VOID_REQUESTS

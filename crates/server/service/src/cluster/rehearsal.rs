@@ -17,7 +17,7 @@ use crate::errors::{invalid_state, not_initialized};
 
 /// A page ends after the key with which it has this many materials and findings.
 const PAGE_ENTRIES_MAX: usize = 1000;
-/// It also ends after this time, or after a quarter of the caller's timeout.
+/// A page also ends after this time, or after a quarter of the caller's timeout.
 const PAGE_TIME_MAX: Duration = Duration::from_secs(2);
 const MESSAGE: &[u8] = b"keyward rehearsal";
 
@@ -31,22 +31,22 @@ pub struct TestedKeys {
     pub keys: u64,
     /// The number of their materials that have worked.
     pub passed: u64,
-    /// What has failed.
+    /// The keys and materials that have failed the test.
     pub failed: Vec<MaterialFinding>,
-    /// What a rehearsal cannot use.
+    /// The keys and materials that a rehearsal cannot test.
     pub untested: Vec<MaterialFinding>,
     /// Where the next page begins. `None` after the last key.
     pub next_marker: Option<String>,
 }
 
-/// A key material that has not passed.
+/// A key material that has failed the test, or could not be tested.
 #[derive(Debug)]
 pub struct MaterialFinding {
     /// The key.
     pub key_arn: String,
     /// `None` if the finding is about the whole key.
     pub material: Option<KeyMaterialId>,
-    /// Why it has not passed.
+    /// Why the material has failed, or was not tested.
     pub reason: String,
 }
 

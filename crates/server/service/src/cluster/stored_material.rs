@@ -73,7 +73,7 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    /// Returns whether everything has opened.
+    /// Tries to open all stored key material once. Returns whether all of it could be opened.
     async fn run_pass(&self) -> bool {
         let (host, mut after, mut count, mut suspects) = (&self.host, None, 0, Vec::new());
         while let Some(key) = { host.node.state().keys_after(after).next().cloned() } {

@@ -15,7 +15,7 @@ pub(super) type WorkKind = (&'static str, &'static str);
 const FIRST_COST: Duration = Duration::from_millis(2);
 /// A caller that leaves sooner was cancelled, and has not run out of patience.
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
-/// How long the patience of one caller stands for that of its account.
+/// How long the time after which one caller gave up is used as the timeout of its whole account.
 const PATIENCE_KEPT: Duration = Duration::from_secs(30);
 
 pub(super) struct Backlog {

@@ -15,12 +15,13 @@ use super::queues::Pool;
 
 /// The keys that are kept of a size that no call has needed yet.
 const KEYS_AT_FIRST: usize = 2;
-/// The keys that are kept after that.
+/// The number of keys kept in stock of a size that calls have needed.
 const KEYS_IN_USE: usize = 8;
 /// Keys are generated on idle processors. Each time that a call has waited for one of these times,
 /// one more thread works at the normal priority.
 const HURRY_AFTER: [Duration; 2] = [Duration::from_millis(500), Duration::from_millis(1500)];
-/// The same time while no call waits, so that the stock also fills on a host that is never idle.
+/// Like `HURRY_AFTER`, for a refill that no call waits for, so that the stock also fills on a host
+/// that is never idle.
 const REFILL_HURRY_AFTER: Duration = Duration::from_secs(10);
 
 const WORK: WorkKind = ("Generate", "RSA");
@@ -46,7 +47,8 @@ pub(super) struct Stock<T> {
     generate: Box<dyn Fn() -> T + Send + Sync>,
     shelf: Mutex<Shelf<T>>,
     added: Notify,
-    /// One call waits for the next key. Behind it, accounts take turns.
+    /// Lets one call at a time wait for the next key. The other calls queue, and accounts take
+    /// turns.
     queue: Pool,
     backlog: Backlog,
 }

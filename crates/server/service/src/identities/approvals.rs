@@ -64,7 +64,7 @@ pub(crate) struct Concern {
 impl Concern {
     pub(crate) fn of(approval: &Approval) -> Self {
         let asked = approval.asked();
-        // An operator's other requests concern the Region.
+        // An operator's requests outside IAM concern the whole Region, not one account.
         let is_in_iam = Action::named(asked.operation).is_some_and(|it| it.service() == "iam")
             && !RPCS.iter().any(|rpc| rpc.name == asked.operation);
         let account = (!asked.is_of_operator || is_in_iam).then_some(asked.account);
@@ -163,7 +163,7 @@ pub(crate) fn parameters_of(
     key: Option<&KeyArn>,
     version: RegionVersion,
 ) -> Parameters {
-    // Earlier binaries compare these texts.
+    // Earlier binaries compare these texts, so their format depends on the Region version.
     let is_json = version >= RegionVersion::VOID_REQUESTS;
     let mut parameters: Parameters =
         key.iter().map(|key| ("keyArn".to_owned(), key.as_str().to_owned())).collect();

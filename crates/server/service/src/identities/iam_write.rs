@@ -209,7 +209,7 @@ impl<E: NodeEnv> Identities<E> {
             Write::SetTrust => {
                 EntityChange::SetTrust(self.trust_policy(ctx, entity, p::PolicyDocument).await?)
             }
-            // The user's row has the membership.
+            // Group membership is stored in the user's row.
             Write::AddUser | Write::RemoveUser => {
                 let (group, name) = (entity.arn.clone(), request.text(p::UserName));
                 let user = ctx.state.entity_named(EntityKind::User, ctx.account, name);

@@ -16,7 +16,7 @@ use crate::access::authorize::{Check, Decisions, Subject};
 /// What decides about a call of an action.
 pub(crate) enum Rule {
     Allowed,
-    /// With the reason.
+    /// The call is denied, for this reason.
     Denied(&'static str),
     /// The policies of the caller, and the trust policy of the role.
     Role,
@@ -26,7 +26,7 @@ pub(crate) enum Rule {
     AnyOf(&'static [&'static str]),
     /// The caller needs each of these other permissions.
     AllOf(&'static [&'static str]),
-    /// The policies of the caller.
+    /// The caller's policies decide.
     Policies,
 }
 

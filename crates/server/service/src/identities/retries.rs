@@ -57,7 +57,7 @@ impl<E: NodeEnv> Identities<E> {
             (Handler::CloseBreakGlass, Subject::ClosedBreakGlass(session), _) => {
                 Ok(ctx.closed_break_glass(ctx.state, &session.id).into())
             }
-            // The retry of a consent.
+            // A retry of a keeper's consent to open break-glass.
             (Handler::OpenBreakGlass, ..) => Ok(Opening::default().into()),
             _ => Ok(Done {}.into()),
         }

@@ -15,7 +15,7 @@ const RESERVE: usize = 8;
 #[derive(Default)]
 pub(super) struct Waiters(Mutex<BTreeMap<AccountId, usize>>);
 
-/// The place of one call.
+/// One call's slot among the waiting calls.
 pub(super) struct Place<'a>(&'a Waiters, AccountId);
 
 impl Waiters {

@@ -22,7 +22,7 @@ use crate::messages::stores::{StoreResponse, StoreWork};
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(3);
 /// How often such a call looks for a link, while the node has none.
 const LINK_INTERVAL: Duration = Duration::from_millis(10);
-/// The longest calls to a token.
+/// The timeouts of calls to a token.
 const TOKEN_TIMEOUT: Duration = Duration::from_secs(2);
 const SIGN_TIMEOUT: Duration = Duration::from_secs(5);
 const GENERATE_TIMEOUT: Duration = Duration::from_secs(50);
@@ -228,8 +228,8 @@ impl<E: NodeEnv> KeyStores<E> {
         .await
     }
 
-    /// Has the leader destroy what a failed CreateKey has left in a token. If this fails, the leader
-    /// finds the key later.
+    /// Asks the leader to destroy what a failed CreateKey has left in a token. If this fails, the
+    /// leader finds the key later.
     pub(crate) fn abandon(&self, cluster: &str, key: KeyId) {
         let host = Arc::clone(&self.host);
         let command = KeyStoreCommand::AbandonKey { cluster: cluster.to_owned(), key };

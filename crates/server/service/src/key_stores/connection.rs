@@ -183,7 +183,7 @@ impl<E: NodeEnv> KeyStores<E> {
                 Err(error) if !matches!(error.fault, Fault::Timeout | Fault::Busy) => return error,
                 // A store that has served calls meanwhile is only busy.
                 Err(_) if link.successes.load(Ordering::Relaxed) != successes => {}
-                // The login may still hold.
+                // A timeout or a busy store does not mean that the login is lost.
                 Err(error) => mark_down(slot, link, error),
             }
         }

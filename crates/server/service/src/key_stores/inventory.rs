@@ -25,7 +25,7 @@ const NAMED_MAX: usize = 100;
 /// The differences between a token and the state.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub(super) struct Differences {
-    /// The first ARNs.
+    /// The ARNs of the first `NAMED_MAX` orphans.
     pub(super) orphans: Vec<String>,
     pub(super) orphan_count: usize,
     /// The first keys of the state that the token lacks.
@@ -40,7 +40,7 @@ pub(super) struct Inventory {
     pub(super) failure: Option<String>,
     /// When the last one that has ended began, in boot time.
     pub(super) began: Option<Duration>,
-    /// The earliest time of the next one.
+    /// The earliest time at which the next inventory may begin.
     pub(super) rests_until: Duration,
     is_running: bool,
     /// Whether one has skipped its rest since the last that succeeded.

@@ -20,7 +20,7 @@ pub(super) enum Backend {
 
 #[derive(Clone)]
 pub(super) enum Status {
-    /// Calls wait for a moment.
+    /// The node is connecting. Calls wait briefly for the result.
     Connecting,
     Up(Backend),
     /// Calls fail at once, unless they can try [`Link::proxy`].
@@ -35,7 +35,7 @@ pub(super) struct Link {
     status: RwLock<Status>,
     /// The client of the latest attempt to connect to a proxy, whatever its health check has said.
     pub(super) proxy: RwLock<Option<Arc<dyn Proxy>>>,
-    /// Counts only while the link is down.
+    /// The node that relays calls to the store. Used only while the link is down.
     pub(super) relay: Mutex<Relay>,
     pub(super) changed: Notify,
     /// Asks for a health check now.

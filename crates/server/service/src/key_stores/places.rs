@@ -29,7 +29,7 @@ pub(super) struct NodePlaces {
 }
 
 impl NodePlaces {
-    /// Returns the places of a new store.
+    /// Returns the counters for a new store: its own, its account's and the node's.
     pub(super) fn for_store(&mut self, account: AccountId) -> Places {
         self.accounts.retain(|_, calls| Arc::strong_count(calls) > 1);
         let account = Arc::clone(self.accounts.entry(account).or_default());
@@ -40,7 +40,7 @@ impl NodePlaces {
 /// The numbers of calls that wait for one store, for its account, and on the node.
 pub(super) struct Places([Arc<AtomicUsize>; 3]);
 
-/// The place of one call.
+/// One call's slot among the calls in flight to a store.
 pub(super) struct Place<'a>(&'a Places);
 
 impl Places {

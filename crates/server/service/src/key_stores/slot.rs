@@ -33,14 +33,14 @@ pub(super) struct Slot {
     pub(super) log_limit: LogLimit,
 }
 
-/// The failures that no success has followed.
+/// The most recent failures that have not been followed by a success.
 #[derive(Clone, Default)]
 pub(super) struct Troubles {
-    /// Of the last attempt to connect.
+    /// The error of the last attempt to connect.
     pub(super) connection: Option<StoreError>,
-    /// Of the last call, and when it ended, in boot time.
+    /// The error of the last call, and when that call ended, in boot time.
     pub(super) call: Option<(StoreError, Duration)>,
-    /// Of a few keys.
+    /// The errors of a few individual keys.
     pub(super) keys: BTreeMap<KeyId, StoreError>,
 }
 

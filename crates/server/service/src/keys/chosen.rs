@@ -110,7 +110,7 @@ impl<E: NodeEnv> Keys<E> {
                     .or_else(|error| adapted(spec, &bytes).map_or(Err(error), |it| seal(&it)))
             };
             let sealed = match self.compute(ctx, spec, seal).await? {
-                // LocalStack never looks at it.
+                // LocalStack ignores the tag for RSA keys, so an invalid value is not an error.
                 Err(_) if spec.family() == KeyFamily::Rsa => {
                     tracing::warn!(%key, "the tag {CUSTOM_MATERIAL_TAG} is ignored: it is no key of {spec}");
                     return Ok(Vec::new());

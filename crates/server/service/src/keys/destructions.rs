@@ -21,8 +21,8 @@ const GAP_MS: i64 = 60_000;
 pub(crate) struct Witness {
     /// The beginning, and the last observation without the offset of a development Region's clock.
     seen: Option<(Timestamp, Timestamp)>,
-    /// That offset, at the last observation or at the start. Dates that an operator passes by
-    /// advancing the clock are no old timers.
+    /// The clock offset of a development Region, at the last observation or at the start. Dates
+    /// that an operator passes by advancing the clock do not count as old timers.
     offset_ms: i64,
 }
 

@@ -33,7 +33,7 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(60);
 const IDLE_MS: i64 = 3_600_000;
 /// How long a node may take to report on request.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
-/// How often a requested report looks whether the audit trail has been read.
+/// How often a requested report checks whether the audit trail has been read.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 type ObjectShard = Mutex<BTreeMap<(KeyId, Arc<str>), Timestamp>>;
@@ -114,7 +114,7 @@ impl KeyUses {
             return false;
         }
         self.next_report.store((now + REPORT_INTERVAL).as_secs(), Ordering::Relaxed);
-        // The first round only sets the time.
+        // The first round only schedules the first report.
         due != 0
     }
 }
@@ -140,7 +140,7 @@ fn not_reported() -> KmsError {
 }
 
 impl<E: NodeEnv> Keys<E> {
-    /// Has every member report its uses. Returns the members that have not done so in time.
+    /// Asks every member to report its key uses. Returns the members that have not done so in time.
     pub(crate) async fn collect_key_uses(&self, deadline: Duration) -> Vec<NodeId> {
         // The call needs the other half of its time.
         let timeout = REQUEST_TIMEOUT.min(self.host.remaining(deadline) / 2);

@@ -20,7 +20,7 @@ use super::local::transfer_error;
 use crate::errors::{hsm_error, internal_error, not_initialized};
 
 impl<E: NodeEnv> RegionLinks<E> {
-    /// Seals each material of one key by itself.
+    /// Seals each material of one key separately.
     pub(super) async fn export(
         &self,
         state: &Arc<State>,

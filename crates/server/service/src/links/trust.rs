@@ -20,9 +20,9 @@ pub(super) const LISTED_IN_STATUS_MAX: usize = 100;
 /// The access keys and sessions whose secrets another Region could get before its link was narrowed.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ExposedAccessKeys {
-    /// The first ones, by id.
+    /// The first of these access keys, ordered by id.
     pub listed: Vec<Arc<AccessKey>>,
-    /// The number of all of them.
+    /// The total number of exposed access keys.
     pub count: u64,
 }
 

@@ -51,26 +51,26 @@ pub(crate) enum QuotaRequest {
 /// A response to a [`QuotaRequest`]. Serialized by position.
 #[derive(Debug, Serialize, Deserialize)]
 pub(crate) enum QuotaResponse {
-    /// To `Allocate`: the grants. Each has the bucket and the definition of the quota that it is
-    /// for. `number` is the number of this message.
+    /// The response to `Allocate`: the grants. Each has the bucket and the definition of the quota
+    /// that it is for. `number` is the number of this message.
     Granted {
         #[serde(with = "wire")]
         leader: LeaderId,
         number: u64,
         grants: Vec<(BucketId, u64, TokenGrant)>,
     },
-    /// To `ReportShares`.
+    /// The response to `ReportShares`.
     Shares { mark: DiskCounter, shares: Vec<(BucketId, Share)> },
-    /// To `ReportDemand`: calls a second for each bucket, in the order of the request.
+    /// The response to `ReportDemand`: calls a second for each bucket, in the order of the request.
     Demand(Vec<u64>),
-    /// To `ReduceShares`: the remaining share of each bucket, and the released thousandths of
-    /// tokens, in the order of the request.
+    /// The response to `ReduceShares`: the remaining share of each bucket, and the released
+    /// thousandths of tokens, in the order of the request.
     Reduced(Vec<(Share, u64)>),
-    /// To `ReportStats`.
+    /// The response to `ReportStats`.
     Stats(Vec<BucketStats>),
     /// The request was rejected, for this reason.
     Rejected(String),
-    /// To `ReportHolders`.
+    /// The response to `ReportHolders`.
     Holders(#[serde(with = "codec::Requires::<6>")] BTreeSet<NodeId>),
 }
 

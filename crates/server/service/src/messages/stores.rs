@@ -43,7 +43,7 @@ pub(crate) struct Ciphertext {
     pub(crate) tag: [u8; 16],
 }
 
-/// Why the other node has no result.
+/// Why the node that a store call was relayed to returns no result.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) enum Refusal {
     Unreachable,

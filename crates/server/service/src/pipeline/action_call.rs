@@ -101,7 +101,7 @@ impl<E: NodeEnv> Kind<E> for ActionCall<'_> {
     }
 
     async fn take_quota(&self, attempt: &Attempt<'_, E>) -> Result<(), KmsError> {
-        // The handler charges the signer.
+        // The handler charges such a call to the signer's limits instead.
         if self.caller.asks_for_signer(self.request) {
             return Ok(());
         }

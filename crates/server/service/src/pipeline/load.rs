@@ -86,7 +86,7 @@ struct Calls {
 /// Counts a call as in flight until it is dropped, whether the call completes or not.
 pub(crate) struct Place {
     calls: Arc<Calls>,
-    /// Who is charged for a place in the second half.
+    /// Who is charged for the place. Set only if half of all places were already taken.
     payer: Option<Payer>,
 }
 
@@ -105,7 +105,7 @@ impl Drop for Place {
 }
 
 impl InFlight {
-    /// Takes a place for a call.
+    /// Admits a call and counts it as in flight, or throttles it if there are too many.
     pub(crate) fn enter(&self, load: Load, payer: Payer) -> Result<Place, KmsError> {
         let (max, payer) = match load {
             Load::Waits => (WAITS_IN_FLIGHT_MAX, Some(payer)),

@@ -8,7 +8,7 @@ use keyward_api::{Operation, RPCS, Rpc};
 use keyward_model::ErrorCode;
 use metrics::{Counter, Histogram};
 
-/// The declaration of a call.
+/// Identifies a call in metrics by its declaration.
 #[derive(Clone, Copy)]
 pub(crate) enum CallName {
     Operation(Operation),

@@ -27,7 +27,7 @@ use crate::kms::Kms;
 
 /// What a protocol knows about a call of an operator or an invited machine.
 pub struct OperatorRequest {
-    /// The declaration.
+    /// The declaration of the RPC that is called.
     pub rpc: &'static Rpc,
     /// What the audit record and approvers see of the request.
     pub parameters: Vec<(&'static str, String)>,

@@ -58,7 +58,8 @@ pub(super) fn replaced_by(state: &State, asked: &Asked<'_>) -> Replaced {
 pub(crate) enum Basis {
     /// A policy or a grant has allowed at least one of its actions.
     Policy,
-    /// The same for a request that a service asks about. The service may now change something.
+    /// Like `Policy`, for a request that a service asks about. The service may now change
+    /// something.
     PolicyForService,
     /// No policy: the call needs none, or none allows it.
     NoPolicy,
@@ -77,20 +78,20 @@ enum Coverage {
     Always,
     /// A record while the account's budget for other calls lasts, and else a count in its summary.
     Budgeted,
-    /// A count in the summary.
+    /// No record: the call is only counted in the summary.
     Counted,
 }
 
-/// What the record of a change has besides the call.
+/// The additional facts in the audit record of a call that changes something.
 struct ChangeFacts {
-    /// What it would replace in the state that has allowed it.
+    /// The values that the change would replace, in the state in which it was authorized.
     expected: Replaced,
-    /// What it has replaced, once this node has applied it.
+    /// The values that the change has actually replaced, once this node has applied it.
     replaced: OnceLock<Replaced>,
     place: OnceLock<String>,
 }
 
-/// How far a call has come.
+/// The facts that are collected for a call's audit record as it moves through the pipeline.
 #[derive(Default)]
 pub(crate) struct Progress {
     is_permitted: AtomicBool,
@@ -99,7 +100,7 @@ pub(crate) struct Progress {
     /// The unique id of the caller's principal. A copy, so that it needs no allocation.
     principal_id: OnceLock<[u8; PRINCIPAL_ID_BYTES]>,
     change: OnceLock<Box<ChangeFacts>>,
-    /// Ends after the record is written.
+    /// Held here so that it is dropped only after the record is written.
     authorship: OnceLock<Arc<Authorship>>,
 }
 

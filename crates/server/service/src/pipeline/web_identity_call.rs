@@ -119,7 +119,7 @@ impl<E: NodeEnv> Kind<E> for WebIdentityCall<'_> {
     }
 
     fn validate(&self, _: &Attempt<'_, E>) -> Result<(), KmsError> {
-        // The errors about other parameters quote them.
+        // Errors about other parameters quote their values, which would leak the token.
         let mut others = self.request.parameters.iter().filter(|(name, _)| *name != TOKEN);
         if others.any(|(name, value)| has_token(name) || has_token(value)) {
             return Err(KmsError::validation(format!("Send the token only as {TOKEN}.")));

@@ -44,9 +44,9 @@ use allocator::QuotaAllocator;
 
 /// How long a call waits for the leader's response. The call is throttled only after that.
 const COLD_TIMEOUT: Duration = Duration::from_millis(250);
-/// The same timeout while no leader is known. An election takes about a second.
+/// Replaces `COLD_TIMEOUT` while no leader is known. An election takes about a second.
 const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(1500);
-/// The same timeout while a new leader waits for the lease of a node that it cannot reach.
+/// Replaces `COLD_TIMEOUT` while a new leader waits for the lease of a node that it cannot reach.
 const POSTPONED_TIMEOUT: Duration = Duration::from_secs(4);
 /// Once the node has its share, such a call waits at most this long for the first token.
 const FIRST_TOKEN_TIMEOUT: Duration = Duration::from_millis(25);

@@ -15,7 +15,7 @@ use super::Trails;
 pub(super) struct RecordedAuthors {
     /// The last change that this run has dealt with.
     seen: u64,
-    /// Those among them whose own calls still have to record them: their numbers and ids.
+    /// The numbers and ids of the seen changes whose own calls have yet to record them.
     in_flight: VecDeque<(u64, [u8; 16])>,
     /// The sequence number of a record, and the last change that the trail covers up to it.
     marks: VecDeque<(u64, u64)>,

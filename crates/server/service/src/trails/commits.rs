@@ -32,7 +32,7 @@ pub(crate) struct ChainProgress {
     pub(super) unmatched: Vec<u64>,
     pub(super) broken: bool,
     committed: TrailCheckpoint,
-    /// [`AuditCommit::adopted_calls`].
+    /// The value for [`AuditCommit::adopted_calls`].
     adopted_calls: Option<(Timestamp, Timestamp)>,
 }
 

@@ -1,4 +1,5 @@
-//! Decides which old audit segments may go: by their age, after a backup, or at an operator's word.
+//! Decides which old audit segments may go: by their age, after a backup, or at an operator's
+//! request.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -56,11 +56,11 @@ fn reserve_of(command: &Command) -> Option<u64> {
         | Command::RenewCertificate { .. } => Some(2),
         Command::Object(command) => match &**command {
             ObjectCommand::Update(.., change) if change.is_revocation() => Some(2),
-            // It leaves out the new objects that do not fit.
+            // A merge itself skips the new objects that exceed the budget.
             ObjectCommand::Merge(..) => None,
             _ => Some(0),
         },
-        // Whoever cleans up needs credentials.
+        // Somebody who frees space in a full account needs credentials to do so.
         Command::CreateSession { .. } | Command::CreateAccessKey { .. } => Some(1),
         _ => Some(0),
     }

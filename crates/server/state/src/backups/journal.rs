@@ -26,11 +26,11 @@ pub(super) const ENTRIES_KEPT: u64 = 16_384;
 /// How many changes or materials there have been, and how many of them are in a backup.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Backlog {
-    /// All so far.
+    /// The total number so far.
     pub total: u64,
-    /// Those that a job has confirmed.
+    /// The number that a backup job has confirmed as stored.
     pub stored: u64,
-    /// None of the others is older, in Region time.
+    /// Nothing that still waits for a backup is older than this, in Region time.
     pub(crate) since: Timestamp,
 }
 
@@ -167,7 +167,7 @@ pub enum BackupCommand {
     RecordRetention(String, Retention),
     /// A job reports its store.
     RecordStore {
-        /// What the Region remembers of it.
+        /// The record that the Region keeps about the store.
         record: StoreRecord,
         /// Its ends from before Region version 18 that the journal has now, and would forget.
         passed: Vec<JournalPosition>,
@@ -181,9 +181,9 @@ pub enum BackupCommand {
 /// What the journal knows of a position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Lookup {
-    /// The Region has passed it.
+    /// The position is in the Region's past.
     Passed(Confirmation),
-    /// It is before the entries that are kept.
+    /// The position is older than the entries that the journal keeps.
     Forgotten,
     /// The Region has not got that far, or has made another change of that number.
     Unknown,

@@ -24,7 +24,7 @@ const STRETCHES_MAX: usize = 1024;
 /// How many ends of audit trails a lineage keeps.
 const TRAIL_ENDS_MAX: usize = 256;
 
-/// As much of a stretch as a state has.
+/// The part of a stretch that a state contains.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 struct Stretch {
     history: HistoryId,
@@ -53,7 +53,7 @@ pub struct TrailEnd {
     pub hash: [u8; 32],
 }
 
-/// What a state has followed from.
+/// The ancestry of a state: the changes that it descends from or has merged.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct StateLineage {
     /// Above the rank of every other history that this one has learned of.

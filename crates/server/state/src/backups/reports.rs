@@ -65,7 +65,7 @@ pub enum InBackups {
     Unknown,
     /// All snapshots are from after the deletion.
     No,
-    /// They may, until this time if one is known.
+    /// The stores may still hold the key, until this time if one is known.
     Until(Option<Timestamp>),
 }
 

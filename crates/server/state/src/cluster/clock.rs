@@ -19,11 +19,12 @@ use crate::tx::{Tx, Uses};
 
 /// How long a gap is in doubt: the shortest waiting period of KMS.
 const DOUBT_MS: i64 = 7 * Timestamp::DAY_MS;
-/// The same for expired sessions and certificates, which count against limits while they stay.
+/// Replaces `DOUBT_MS` for expired sessions and certificates, which count against limits until they
+/// are removed.
 const SHORT_DOUBT_MS: i64 = 3_600_000;
 /// No wait is longer than this, the validity of imported material.
 const WAIT_MS_MAX: i64 = 365 * Timestamp::DAY_MS;
-/// Of more gaps, the oldest two become one.
+/// The maximum number of gaps that are kept. Beyond it, the oldest two are merged.
 const GAPS_MAX: usize = 16;
 /// How far the time of a node that serves can be ahead of the leader's.
 const NODE_AHEAD_MS_MAX: i64 = 10_000;
@@ -41,7 +42,7 @@ pub(crate) struct Gap {
 /// The recent gaps of Region time, and its return.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clock {
-    /// Oldest first.
+    /// The gaps, oldest first.
     #[serde(with = "codec::Requires::<11>")]
     gaps: Vec<Gap>,
     /// The date of the last command, while its stamp is later.
@@ -90,7 +91,8 @@ impl Clock {
         self.without_gaps(now, SHORT_DOUBT_MS).0
     }
 
-    /// Also returns the number of those gaps. A later gap does not add to the age of an earlier one.
+    /// Subtracts the gaps younger than `age_ms_max` from `now`, and also returns their number. A
+    /// later gap does not add to the age of an earlier one.
     fn without_gaps(&self, mut now: Timestamp, age_ms_max: i64) -> (Timestamp, usize) {
         for (count, gap) in self.gaps.iter().rev().enumerate() {
             if now.0.saturating_sub(gap.end.0) >= age_ms_max {

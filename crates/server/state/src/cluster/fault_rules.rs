@@ -16,15 +16,15 @@ use crate::tx::Tx;
 /// What happens to a call that a rule selects.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FaultEffect {
-    /// It is served, and its response waits for so many milliseconds.
+    /// The call is served, and its response is delayed by this many milliseconds.
     Delay(u32),
-    /// It is not served, and gets this error.
+    /// The call is not served, and fails with this error.
     Error(ErrorCode),
-    /// It is not served, and gets no response while the rule lasts.
+    /// The call is not served, and gets no response while the rule lasts.
     Hang,
-    /// It is not served, and its connection is closed.
+    /// The call is not served, and its connection is closed.
     Reset,
-    /// It is served, and its connection is closed before the response.
+    /// The call is served, and its connection is closed before the response.
     LoseResponse,
 }
 
@@ -51,7 +51,7 @@ pub struct FaultRule {
     pub effect: FaultEffect,
     pub principal: Option<PrincipalArn>,
     pub key: Option<KeyId>,
-    /// Empty for all.
+    /// The operations that the rule matches. If empty, it matches all.
     pub operations: Vec<String>,
     /// The share of the matching calls that it selects.
     pub per_million: u32,

@@ -12,7 +12,7 @@ use crate::cluster::ClusterPart;
 use crate::codec;
 use crate::tables::meta_row;
 
-/// The admitted kinds. Without any, all are.
+/// The kinds of root that the Region admits. If none is listed, all are admitted.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RootKinds {
     #[serde(with = "codec::Requires::<18>")]
@@ -34,7 +34,7 @@ impl RootKinds {
         Ok(Self { names: names.iter().cloned().collect() })
     }
 
-    /// Returns their names.
+    /// Returns the names of the admitted kinds.
     pub fn names(&self) -> impl Iterator<Item = &str> {
         self.names.iter().map(String::as_str)
     }

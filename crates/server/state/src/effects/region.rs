@@ -107,7 +107,7 @@ fn roots_of(state: &State, asked: &Asked<'_>) -> (String, Vec<String>) {
     (format!("node {node}"), roots.map(|root| root.id.to_string()).collect())
 }
 
-/// A member always has a root.
+/// Returns the effect on a node's membership. A node counts as a member if it has a root.
 pub(super) fn member<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
     let (node, roots) = roots_of(state, asked);
     let after = asked.parameter("address").map(|address| format!("a member at {address}"));

@@ -77,7 +77,7 @@ pub struct Consent {
     pub holders: Holders,
 }
 
-/// The one use of a break-glass seal.
+/// The record of the opening of a break-glass seal, which can happen only once.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BreakGlassOpening {
     /// The principal that opened it.

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 /// A set of this size stands for everybody, so that a chain of credentials cannot grow it further.
 const EVERYBODY: usize = 16;
-/// So does a set with a service of this name.
+/// A set that contains a service of this name also stands for everybody.
 const ANY_WEB_IDENTITY: &str = "web-identity.invalid";
 
 /// The principal of a credential, and the holders of the credential that obtained it.

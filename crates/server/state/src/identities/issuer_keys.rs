@@ -80,7 +80,7 @@ table! {
     fn put_issuer_keys;
 }
 
-/// With the parsed form that a node keeps.
+/// The charge includes the parsed form of the keys that a node keeps.
 impl Charged for IssuerKeys {
     fn charge(&self) -> (AccountId, u64) {
         let keys = self.keys.as_ref().map_or(0, String::len);

@@ -12,7 +12,7 @@ use crate::identities::IdentitiesPart;
 
 /// What a request does to one policy.
 pub struct PolicyChange<'a> {
-    /// What both policies are for.
+    /// Where the present and the new policy are used.
     pub place: Place,
     /// The entity that the request changes. `None` if it does not exist.
     pub target: Option<&'a Entity>,

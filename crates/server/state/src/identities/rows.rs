@@ -96,7 +96,7 @@ impl Principal {
 pub struct DisableCount {
     /// How many times the Region disabled the principal.
     pub total: u64,
-    /// How many of these times are lifted.
+    /// How many of these disablings have been lifted.
     pub lifted: u64,
 }
 

@@ -19,7 +19,8 @@ pub const SIGNING_SERVICES_MAX: usize = 48;
 pub(crate) const SIGNERS_MAX: usize = 256;
 /// Signing keys reach this many days past today.
 const DAYS_AHEAD: u32 = 30;
-/// They begin this many days before today: a presigned URL is valid for 7 days, and clocks differ.
+/// Signing keys begin this many days before today: a presigned URL is valid for 7 days, and clocks
+/// differ.
 const DAYS_BEHIND: u32 = 8;
 const DAY_MS: i64 = 86_400_000;
 

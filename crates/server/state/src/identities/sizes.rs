@@ -103,7 +103,8 @@ impl Charged for Entity {
     }
 }
 
-/// With the families of its certificates. Operators are free, so that no budget can lock them out.
+/// The charge includes the families of the principal's certificates. Operators are free, so that no
+/// budget can lock them out.
 impl Charged for Principal {
     fn charge(&self) -> (AccountId, u64) {
         let (arn, certificates) = (self.arn.as_str().len(), self.certificates.len());

@@ -37,7 +37,7 @@ impl KeysPart {
         let Some(key) = self.key(&due.key) else { return due.date };
         let days = if key.deletion_days == 0 { WAIT_DAYS_MAX } else { key.deletion_days };
         let began = match &due.material {
-            // That stamp stays ahead after Region time has returned from a jump.
+            // The time of the import can be in the future if Region time was set back after a jump.
             Some(id) => key
                 .imports
                 .get(id)

@@ -38,7 +38,7 @@ fn shared_policy_bytes(policy: &Document) -> u64 {
     (192 + document(policy)) as u64
 }
 
-/// Without the document of its policy. With its last use and its scheduled events.
+/// The charge includes the key's last use and scheduled events, but not its policy document.
 impl Charged for Key {
     fn charge(&self) -> (AccountId, u64) {
         let imports = self.imports.values();

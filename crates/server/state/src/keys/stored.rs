@@ -89,7 +89,7 @@ impl Tx<'_, KeysPart> {
         DONE
     }
 
-    /// Has a deleted key destroyed, if it is in a token.
+    /// Schedules the destruction of a deleted key in its token, if it is in one.
     pub(super) fn destroy_in_token(&mut self, key: &Key) {
         let store = key.store.as_ref().and_then(|stored| self.state.key_store(&stored.store));
         if let Some(cluster) = store.and_then(|store| store.cluster()).map(str::to_owned) {

@@ -33,9 +33,9 @@ pub struct Conflict {
 /// What has happened to the subject of a [`Conflict`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ConflictKind {
-    /// Its home Region no longer has it, so it no longer counts here.
+    /// The subject no longer exists in its home Region, so it no longer counts here.
     Lost,
-    /// Its home Region has lost a change of it, and this Region has gone back too.
+    /// The home Region has lost a change of the subject, and this Region has reverted it too.
     Reverted,
     /// A lost change may have restricted this principal, so it was disabled in all Regions.
     Disabled,

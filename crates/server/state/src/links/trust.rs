@@ -30,7 +30,7 @@ impl TrustedKeys {
     }
 }
 
-/// What a narrow link names.
+/// The access that a narrow link grants to the other Region.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LinkTrust {
     /// The other Region's principals count here if they belong to one of these accounts, and only

@@ -37,12 +37,12 @@ impl Author {
 /// A change that too few audit trails have.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AuthoredChange {
-    /// Counts such changes, from 1.
+    /// The sequence number among such changes, starting at 1.
     #[serde(with = "codec::Requires::<11>")]
     pub number: u64,
     /// When it was made, on the wall clock.
     pub made: Timestamp,
-    /// Who has made it.
+    /// The call that made the change.
     pub author: Arc<Author>,
     /// The key that it has created.
     pub new_key: Option<KeyId>,

@@ -68,11 +68,11 @@ struct Unsent {
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 pub(crate) struct Losses {
-    /// From when on losses are noted. `None` before the first head of Region version 6.
+    /// The time since which losses are recorded. `None` before the first head of Region version 6.
     noted_since: Option<Timestamp>,
-    /// Has each member with an audit chain.
+    /// An entry for each member that has an audit chain.
     unsent: BTreeMap<NodeId, Unsent>,
-    /// The oldest first.
+    /// The past losses, oldest first.
     past: Vec<Loss>,
 }
 
@@ -141,7 +141,8 @@ impl RecordsPart {
         if let Some(loss) = self.losses().find(|loss| loss.was_removed && loss.node == Some(node)) {
             return Some(loss.wall_until);
         }
-        // It left before losses were noted, or its loss was merged. Region time is never behind.
+        // The node left before losses were recorded, or its loss was merged with others. Region
+        // time is never behind the wall clock.
         let noted = self.usage.progress.losses.noted_since?;
         let merged = self.losses().filter(|loss| loss.node.is_none());
         // A node of another history may have served until this one began.

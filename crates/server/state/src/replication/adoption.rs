@@ -170,7 +170,8 @@ impl Tx<'_, ReplicationPart> {
         let now = now.or_else(|| lost.principal_arn().map(|_| empty()));
         if now.is_some_and(|now| before.may_allow_more(&now, &lost)) {
             for arn in before.dependents_of(&lost) {
-                // It counts even for a disabled principal, whose home Region may have enabled it.
+                // Count this even for a disabled principal, since its home Region may have enabled
+                // it.
                 let Some(row) = self.state.foreign_principal(&arn, home) else { continue };
                 let mut row = ForeignPrincipal::clone(row);
                 self.identities().count_disabling(&mut row.principal.disable_counts);

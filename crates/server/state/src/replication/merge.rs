@@ -213,7 +213,7 @@ impl Tx<'_, ReplicationPart> {
                         .filter_map(|region| self.state.peer_region(region))
                         .any(|peer| !peer.speaks_for(row.account)) =>
                 {
-                    // Only that link makes the replica fail.
+                    // Only the link with the primary's Region makes the replica fail.
                     if shared.version.epoch.region == *from {
                         let reason = format!(
                             "the link of {own_region} with {from} does not name account {}: see \

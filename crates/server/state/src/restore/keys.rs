@@ -31,11 +31,11 @@ pub enum LossCause {
     Unopened,
     /// It needs a later Region version than the backup has.
     LaterVersion,
-    /// Its custom key store cannot be added to the backup's.
+    /// The key's custom key store cannot be added to the stores of the backup.
     KeyStore,
 }
 
-/// What has become of the keys in the sources.
+/// The outcome of merging the keys of the restore's sources.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct MergedKeys {
     /// Keys that the backup lacks, and that are restored.
@@ -59,7 +59,8 @@ pub struct MergedKeys {
     pub omitted_grants: BTreeSet<(KeyId, GrantId)>,
     /// Aliases that are not as in the backup or in a sibling, with their accounts.
     pub changed_aliases: BTreeSet<(keyward_model::AccountId, keyward_model::AliasName)>,
-    /// Those of them that are left out, because siblings of the same rank have given them to different keys.
+    /// The changed aliases that are left out, because siblings of the same rank have given them to
+    /// different keys.
     pub contested_aliases: BTreeSet<(keyward_model::AccountId, keyward_model::AliasName)>,
 }
 

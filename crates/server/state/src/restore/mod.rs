@@ -76,7 +76,7 @@ pub struct RestorePlan {
     pub passed: Vec<JournalPosition>,
     /// The tokens of their materials that the backup lacks. Each is known to open.
     pub tokens: BTreeMap<(KeyId, KeyMaterialId), SealedToken>,
-    /// Their custom key stores that the backup lacks. Each credential is known to open.
+    /// The sources' custom key stores that the backup lacks. Each credential is known to open.
     pub key_stores: BTreeMap<CustomKeyStoreId, Arc<KeyStore>>,
     /// Keys that come back disabled, because audit records show that their state is outdated.
     pub disabled: BTreeSet<KeyId>,

@@ -55,11 +55,11 @@ pub struct EndedAccess {
     pub changed_keys: BTreeSet<KeyId>,
     /// The ARNs of IAM entities that were changed or deleted later.
     pub changed_entities: BTreeSet<String>,
-    /// Those of them that may lack a restriction of another history.
+    /// The changed entities that may lack a restriction made in another history.
     pub conflicting_entities: BTreeSet<String>,
     /// The operators of earlier restores, which are disabled.
     pub operators: BTreeSet<PrincipalArn>,
-    /// What has become of the keys in the sources.
+    /// The outcome of merging the keys of the restore's sources.
     pub merged: MergedKeys,
     /// Not taken over: principals that were created later.
     pub lost_principals: BTreeSet<PrincipalArn>,

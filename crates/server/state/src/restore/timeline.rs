@@ -17,7 +17,7 @@ pub(super) struct Timeline<'a> {
 /// A key, as one state of a [`Timeline`] has it.
 #[derive(Clone, Copy)]
 pub(super) struct KeyVersion<'a> {
-    /// The state's place in the timeline.
+    /// The index of the state in the timeline.
     pub at: usize,
     pub state: &'a State,
     pub key: &'a Key,
@@ -54,7 +54,7 @@ impl State {
         }
     }
 
-    /// The same for a grant or an alias, which a restore also takes from its sources.
+    /// Like `has_seen`, for a grant or an alias, which a restore also takes from its sources.
     pub(super) fn may_have_had(&self, other: &Self, created: Timestamp) -> bool {
         self.shared_until(other, true).map_or(created < self.time, |until| created <= until)
     }
@@ -75,7 +75,7 @@ impl<'a> Timeline<'a> {
         self.news.iter().copied()
     }
 
-    /// Returns these and the backup, oldest first.
+    /// Returns the backup and the sources that may have changes which it lacks, oldest first.
     pub fn backup_and_news(&self) -> impl Iterator<Item = &'a State> + '_ {
         let counts =
             |state: &&State| self.news().chain([self.backup]).any(|it| std::ptr::eq(it, *state));
@@ -100,7 +100,7 @@ impl KeyVersion<'_> {
 
 /// All versions of one key.
 pub(super) struct KeyVersions<'a> {
-    /// Oldest first.
+    /// All versions, oldest first.
     pub all: Vec<KeyVersion<'a>>,
     /// The last version of each sibling, oldest first.
     pub heads: Vec<KeyVersion<'a>>,

@@ -65,7 +65,7 @@ table! {
 /// its authorization.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Subject {
-    /// The request says everything.
+    /// No subject is needed: the request itself has all the information.
     Nothing,
     /// A new key, without its policy and tags.
     Key(Arc<Key>),

@@ -93,7 +93,7 @@ impl Tx<'_, SecretsPart> {
                 let sessions = row.exposed_sessions(self.state).take(SESSIONS_ENDED_AT_ONCE);
                 let ids: Vec<String> = sessions.map(|key| key.id.clone()).collect();
                 for id in &ids {
-                    // It may have ended with an earlier one.
+                    // Deleting an earlier session may already have ended this one.
                     if self.state.access_key(id).is_some() {
                         self.identities().delete_access_key(id)?;
                     }

@@ -95,7 +95,7 @@ pub enum SecretsCommand {
     },
 }
 
-/// What brings a replacement forward.
+/// A step that advances a replacement of secrets.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ReplacementProgress {
     /// Adds the new domain key.

@@ -90,7 +90,8 @@ impl Tx<'_, StoresPart> {
         Ok(Reply::KeyStore(id))
     }
 
-    /// `deletions` is [`crate::KeysPart::deletion_count`].
+    /// Applies a change to a store. `deletions` is the value of
+    /// [`crate::KeysPart::deletion_count`].
     pub(crate) fn update_key_store(
         &mut self,
         old: &KeyStore,

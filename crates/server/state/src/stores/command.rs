@@ -145,13 +145,13 @@ pub struct HsmChange {
     pub module: Option<String>,
     /// The token's label.
     pub label: Option<String>,
-    /// The serial number, or none.
+    /// The new serial number. `Some(None)` removes it.
     pub serial: Option<Option<String>>,
     /// Accounts that may use the token from now on.
     pub add_accounts: BTreeSet<AccountId>,
     /// Accounts that may no longer use it.
     pub remove_accounts: BTreeSet<AccountId>,
-    /// The trust anchor, or none.
+    /// The new trust anchor. `Some(None)` removes it.
     pub trust_anchor: Option<Option<Fingerprint>>,
 }
 

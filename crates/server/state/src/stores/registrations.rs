@@ -13,7 +13,7 @@ use crate::tx::Tx;
 const HSMS_MAX: usize = 100;
 const ACCOUNTS_MAX: usize = 100;
 const MODULE_BYTES_MAX: usize = 1024;
-/// The sizes of these fields in PKCS#11.
+/// The sizes of a token's label and serial number in PKCS#11.
 const LABEL_BYTES_MAX: usize = 32;
 const SERIAL_BYTES_MAX: usize = 16;
 

@@ -56,7 +56,7 @@ pub struct KeyStore {
     pub connection: ConnectionState,
     /// Why the state is FAILED.
     pub error: Option<ConnectionErrorCode>,
-    /// What the token has said about this generation of the PIN.
+    /// Whether the token has accepted or rejected this generation of the PIN.
     pub pin: PinStatus,
     /// The node that may try the PIN. A claim outlasts a disconnection, as its login may.
     pub claim: Option<LoginClaim>,
@@ -83,14 +83,14 @@ pub enum StoreBackend {
     },
 }
 
-/// What a token has said about a PIN.
+/// Whether a token has accepted or rejected a PIN.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum PinStatus {
-    /// Nothing yet.
+    /// The PIN has not been tried yet.
     Untried,
-    /// It has worked.
+    /// The token has accepted the PIN.
     Accepted,
-    /// It was rejected. No node tries it again.
+    /// The token has rejected the PIN. No node tries it again.
     Rejected(ConnectionErrorCode),
 }
 
@@ -128,7 +128,7 @@ pub struct PendingKey {
     pub key: KeyId,
     /// The account in the key's ARN.
     pub account: AccountId,
-    /// When the row got its task.
+    /// When the task was set.
     pub since: Timestamp,
     /// What happens to the key.
     pub task: TokenTask,
@@ -137,9 +137,10 @@ pub struct PendingKey {
 /// What happens to a [`PendingKey`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TokenTask {
-    /// A node generates it.
+    /// A node generates the key in the token.
     Generate,
-    /// It was deleted, or can never be created. Nodes destroy no other keys.
+    /// The key was deleted, or can never be created, so a node destroys it. Nodes destroy no other
+    /// keys.
     Destroy,
 }
 
@@ -253,7 +254,8 @@ impl Charged for StoreRow {
     }
 }
 
-/// With room for the longest name, URI and credential, so that no update exceeds a budget.
+/// The charge has room for the longest name, URI and credential, so that no update exceeds a
+/// budget.
 impl Charged for KeyStore {
     fn charge(&self) -> (AccountId, u64) {
         let anchor = match &self.backend {

@@ -9,7 +9,7 @@ use keyward_terminal::{Columns, Failure, Row, fields, row};
 
 use super::restore::Copy;
 
-/// What the node has found.
+/// The results of the node's checks during a rehearsal.
 #[derive(Default)]
 struct Results {
     keys: u64,

@@ -66,7 +66,7 @@ impl WorkDirectory {
     }
 }
 
-/// This covers a panic.
+/// Removes the directory even after a panic.
 impl Drop for WorkDirectory {
     fn drop(&mut self) {
         drop(remove_all(&self.path));
@@ -141,7 +141,7 @@ fn remove_leftovers(parent: &Path) -> Result<u64, Failure> {
         }
         let path = entry.path();
         match lock(&path, FlockOperation::NonBlockingLockExclusive) {
-            // Its run may have removed it and ended since it was opened.
+            // The run that owned the directory may have removed it and exited since we opened it.
             Ok(_lock) if path.exists() => {
                 remove_all(&path)?;
                 removed += 1;

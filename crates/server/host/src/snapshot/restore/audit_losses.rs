@@ -52,7 +52,7 @@ struct Change {
     time: i64,
     /// Absent before Region version 18.
     place: Option<Place>,
-    /// Whether no merged state has it.
+    /// Whether the change is missing from all merged states.
     is_lost: bool,
     /// Whether that is in doubt, because only its time tells.
     may_be_lost: bool,
@@ -129,7 +129,7 @@ impl AuditLosses {
         for trail in trails {
             losses.read(trail, restored, whole);
         }
-        // These were deleted on purpose.
+        // Keys that were deleted on purpose do not count as lost.
         losses.keys = &losses.keys - &losses.deleted;
         losses
     }

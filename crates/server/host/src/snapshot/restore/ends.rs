@@ -34,7 +34,7 @@ pub struct StoredEnd {
     pub fetch: Box<dyn Fn() -> LocalBoxFuture<'static, FetchedEnd>>,
 }
 
-/// What could be read of an end.
+/// The result of downloading the last state of a stored history.
 pub struct FetchedEnd {
     /// The snapshot with its parts.
     pub file: Option<PathBuf>,
@@ -55,10 +55,10 @@ impl fmt::Display for Unmerged {
     }
 }
 
-/// What has become of the ends.
+/// The outcome of merging the last states of the stored histories.
 #[derive(Default)]
 pub struct Ends {
-    /// The names of those that are merged.
+    /// The snapshot names of the merged histories.
     pub merged: Vec<String>,
     pub unmerged: Vec<Unmerged>,
     /// The positions of those that a named source has passed.
@@ -147,7 +147,7 @@ impl Ends {
             let forks = forks(&all, offline_hsm, backup, sources).await;
             sources.all.extend(forks);
         }
-        // What the operator has named decides by itself.
+        // A deletion in a source that the operator has named explicitly is not contested.
         let named = &sources.all[..args.tombstones.len()];
         ends.contested.retain(|key| {
             !key.is_multi_region() && named.iter().all(|it| it.state().tombstone(key).is_none())

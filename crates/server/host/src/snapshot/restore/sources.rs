@@ -106,7 +106,7 @@ impl Sources {
         self.all.iter().map(Source::state)
     }
 
-    /// Returns the same, each with its origin.
+    /// Returns the last state of each source, together with its origin.
     pub fn with_origins(&self) -> impl Iterator<Item = (&State, &Origin)> {
         self.all.iter().map(|source| (source.state(), &source.origin))
     }
@@ -132,7 +132,8 @@ pub fn opens(hsm: &Hsm, secret: SourceSecret<'_>) -> bool {
     }
 }
 
-/// Without `region_id`, any Region will do.
+/// Reads the data directory of a stopped node. If `region_id` is given, the directory must belong
+/// to that Region.
 pub fn read_directory(
     directory: PathBuf,
     region_id: Option<[u8; 16]>,

@@ -17,7 +17,7 @@ pub const CALL_MS_MAX: i64 = 60_000;
 pub struct StoredTrail {
     /// The node.
     pub node: NodeId,
-    /// Where its files are, or arrive.
+    /// The directory that holds the trail's files, or to which they are downloaded.
     pub directory: PathBuf,
     /// The last record that the store says it has.
     pub copied: Option<TrailEnd>,
@@ -52,10 +52,10 @@ pub struct Trail {
     pub unread: Vec<(String, bool)>,
 }
 
-/// The states that a restore has.
+/// The states that are available to a restore: the backup and the further sources.
 pub struct Known<'a> {
     pub backup: &'a State,
-    /// When its snapshot was taken.
+    /// When the backup's snapshot was taken.
     pub backup_ms: i64,
     pub sources: &'a Sources,
 }

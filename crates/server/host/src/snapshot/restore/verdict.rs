@@ -36,7 +36,7 @@ impl Verdict {
         }
     }
 
-    /// Returns the value in JSON.
+    /// Returns the name of the verdict in JSON output.
     pub const fn name(self) -> &'static str {
         match self {
             Self::Complete(_) => "complete",

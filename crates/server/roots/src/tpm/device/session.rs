@@ -26,14 +26,15 @@ const BLOCK_BITS: [u8; 4] = 256u32.to_be_bytes();
 
 pub(crate) type Bytes = Zeroizing<Vec<u8>>;
 
-/// What proves the right to use an object (`TPM_SE`).
+/// The type of an authorization session (`TPM_SE`), which proves the right to use an object.
 #[derive(Clone, Copy)]
 pub(crate) enum Proof {
     Password = 0,
     Policy = 1,
 }
 
-/// Which first parameter is encrypted. The values are the session's attributes.
+/// Whether the first parameter of the command or of the response is encrypted. The values are
+/// session attributes.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Encrypted {
     Neither = 0,

@@ -267,7 +267,7 @@ mod tests {
                 handles: Vec::new(),
             };
             drop(link().flush_leftovers());
-            // No script knows the session's key.
+            // A scripted response cannot be authentic, because the script lacks the session key.
             assert!(crate::tpm::device::commands::unseal(&mut link(), b"", &sealed).is_err());
             let error =
                 crate::tpm::device::commands::seal(&mut link(), b"", b"secret", &[0], false)

@@ -266,13 +266,13 @@ impl Context for Check<'_> {
 
     fn is_known(&self, key: &C) -> bool {
         match key {
-            // These depend on how a session of the role begins.
+            // Token claims depend on how a session of the role begins.
             _ if key.is_of_token() => {
                 let trust = self.requester.identity.entity.and_then(|role| role.trust.as_ref());
                 let mut named = trust.iter().flat_map(|one| one.document.policy().principals());
                 !named.any(|one| matches!(one.name, PrincipalName::Provider(_)))
             }
-            // A role's session chooses these.
+            // For a role, the tags and the user id depend on the session.
             C::PrincipalTag(_) | C::UserId => {
                 self.requester.identity.principal.arn.kind() != EntityKind::Role
             }

@@ -149,7 +149,7 @@ impl Requester<'_> {
     }
 }
 
-/// What finds an [`Identity`] again in a copy of its state.
+/// The data needed to look up an [`Identity`] again in a copy of the state.
 struct IdentityKey {
     principal: keyward_state::PrincipalRef,
     has_entity: bool,

@@ -12,7 +12,7 @@ pub(super) const REASON: &str =
 /// Notices if a decision reads a name that has two spellings.
 struct Detector<'a> {
     context: &'a dyn Context,
-    /// The account that can remove a spelling.
+    /// Whether the ambiguous name belongs to the caller or to the resource, if one was read.
     found: Cell<Option<Side>>,
 }
 

@@ -24,7 +24,8 @@ pub(in crate::analysis) struct Subject<'a> {
     /// for a caller that is deleted or disabled.
     pub(in crate::analysis) requesters: Vec<Requester<'a>>,
     pub(in crate::analysis) calls: Calls,
-    /// Whose calls these are, if the totals do not have the subject itself.
+    /// Set to `role` or `account` if `calls` covers that whole role or account, because the usage
+    /// totals do not list the subject itself.
     pub(in crate::analysis) calls_of: Option<&'static str>,
     /// Whether the caller may learn of the subject only through its access.
     is_secret: bool,

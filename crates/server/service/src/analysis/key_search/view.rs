@@ -21,7 +21,7 @@ pub(super) struct Viewer<'a> {
     pub(super) lists_aliases: bool,
     /// If the caller may read usage reports: the time from which they are retained.
     pub(super) usage_since: Option<Timestamp>,
-    /// WhoCan returns the state of a key.
+    /// Whether the caller may call WhoCan, which also reveals the state of a key.
     sees_states: bool,
 }
 

@@ -9,20 +9,20 @@ use serde_json::{Value as Json, json};
 use crate::analysis::key_access::reach_of;
 use crate::errors::internal_error;
 
-/// How the requests that pass differ.
+/// How a new policy changes the set of allowed requests.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Change {
-    /// Some pass, and they are the same ones.
+    /// Some requests are allowed, and they are the same ones as before.
     Same,
     Gains {
         is_conditional: bool,
     },
     Loses,
-    /// Fewer may pass, and no others.
+    /// Some requests may no longer be allowed, and none is newly allowed.
     Narrowed,
-    /// More may pass, and all that did.
+    /// More requests may be allowed, and all that were allowed still are.
     Widened,
-    /// Others may pass.
+    /// Some requests may be newly allowed, and others no longer.
     Changed,
 }
 
@@ -96,7 +96,8 @@ impl<'a> Version<'a> {
 struct Rule<'a> {
     is_allow: bool,
     level: Level,
-    /// `None` if it applies to every request.
+    /// The parts of the statement that depend on the request. `None` if it applies to every
+    /// request.
     terms: Option<&'a Json>,
 }
 
@@ -104,12 +105,12 @@ struct Rule<'a> {
 pub(super) struct Standing<'a> {
     reach: Reach,
     has_two_spellings: bool,
-    /// `None` if they are unknown.
+    /// The statements that may apply. `None` if they are unknown.
     rules: Option<Vec<Rule<'a>>>,
 }
 
 impl Standing<'_> {
-    /// Returns true only if every request that passes `other` passes here too.
+    /// Returns true only if this allows every request that `other` allows.
     fn includes(&self, other: &Self) -> bool {
         let has_all = |these: &[Rule<'_>], those: &[Rule<'_>], is_allow| {
             those.iter().filter(|that| that.is_allow == is_allow).all(|that| {

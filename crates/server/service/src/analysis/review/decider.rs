@@ -10,7 +10,7 @@ use crate::access::authorize::{Requester, spellings};
 use crate::analysis::key_access::{KeyAction, Target};
 use crate::analysis::policies::{Analysis, kms_actions};
 
-/// Bits for the places in [`Decider::actions`].
+/// Sets of allowed actions, as bit masks over the indexes of [`Decider::actions`].
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Can {
     pub(super) sometimes: u64,
@@ -19,7 +19,7 @@ pub(super) struct Can {
 
 pub(super) struct Decider<'a> {
     analysis: &'a Analysis,
-    /// All that use or manage a key.
+    /// All actions that use or manage a key.
     pub(super) actions: Vec<KeyAction>,
     shapes: Shapes<'a>,
     known: BTreeMap<Vec<(u8, u64)>, Can>,

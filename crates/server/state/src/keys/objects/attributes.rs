@@ -22,7 +22,7 @@ impl Attributes {
         Self::within(all.iter().map(|(name, value)| (&**name, &**value)).collect(), 1)
     }
 
-    /// `room` multiplies the limits.
+    /// Checks the attributes against `room` times the usual limits.
     fn within(all: BTreeMap<&str, &str>, room: usize) -> Result<Self, KmsError> {
         let bytes: usize = all.iter().map(|(name, value)| name.len() + value.len()).sum();
         if all.len() > room * OBJECT_ATTRIBUTES_MAX || bytes > room * OBJECT_ATTRIBUTE_BYTES_MAX {

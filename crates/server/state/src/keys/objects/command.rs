@@ -16,11 +16,11 @@ use crate::keys::KeysPart;
 /// A step in the life of an object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Transition {
-    /// It begins to encrypt.
+    /// The object may encrypt from now on.
     Activate,
-    /// It only decrypts from now on.
+    /// The object may only decrypt from now on.
     Deactivate,
-    /// The same, because others may know it.
+    /// The object may only decrypt from now on, because others may know its content.
     Compromise,
 }
 
@@ -29,7 +29,7 @@ pub enum Transition {
 pub struct ObjectChange {
     /// The revision that the object must have.
     pub revision: Option<i32>,
-    /// The next step.
+    /// The state transition to apply.
     pub transition: Option<Transition>,
     /// The dates to set. The others stay.
     pub dates: ObjectDates,
@@ -52,7 +52,7 @@ pub enum ObjectCommand {
     Create(Vec<Object>, Option<Transition>),
     /// Changes the object with this key and id.
     Update(KeyId, Arc<str>, ObjectChange),
-    /// Hides it.
+    /// Marks the object as destroyed, which hides it. Its content stays until it is purged.
     Destroy(KeyId, Arc<str>),
     /// Takes back every destruction of it that the Region knows.
     BringBack(KeyId, Arc<str>),

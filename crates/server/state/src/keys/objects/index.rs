@@ -24,9 +24,9 @@ pub(in crate::keys) struct Objects {
 struct OfKey {
     by_id: RedBlackTreeMapSync<Id, Arc<Object>>,
     by_name: RedBlackTreeMapSync<(u64, Id), ()>,
-    /// Those of a multi-Region key, by their places in the feed.
+    /// The objects of a multi-Region key, by their positions in the feed.
     by_change: RedBlackTreeMapSync<u64, Arc<Object>>,
-    /// How many are not destroyed.
+    /// The number of objects that are not destroyed.
     count: usize,
 }
 
@@ -103,7 +103,8 @@ impl KeysPart {
         of_key.flat_map(move |it| it.by_id.range::<str, _>(range)).map(|(_, object)| object)
     }
 
-    /// The same for those that may have this name. The caller must compare it.
+    /// Returns the objects of a key after an id that may have this name. The index holds only
+    /// hashes, so the caller must compare the name.
     pub fn objects_named<'a>(
         &'a self,
         key: KeyId,

@@ -38,7 +38,7 @@ pub struct ObjectCursor {
     pub key: KeyId,
     /// The other Region.
     pub region: Region,
-    /// The place in that Region's feed.
+    /// The position in the other Region's feed.
     position: Cursor,
     /// How often the key has arrived from there. A page that was read before the last time proves nothing.
     views: u64,
@@ -63,11 +63,11 @@ pub struct ObjectPage {
     /// The objects.
     #[serde(with = "codec::Requires::<18>")]
     pub objects: Vec<Object>,
-    /// The place after them.
+    /// The position in the feed after this page.
     pub end: Cursor,
-    /// Whether no object is before them.
+    /// Whether this is the first page.
     pub is_first: bool,
-    /// Whether none is after them.
+    /// Whether this is the last page.
     pub is_last: bool,
 }
 
@@ -110,7 +110,8 @@ impl KeysPart {
         self.replication(key).is_some_and(|it| it.related.contains_key(region))
     }
 
-    /// Returns whether the key is no replica.
+    /// Returns whether this Region may write the key's objects, which it may unless the key is a
+    /// replica.
     pub(super) fn writes_objects_of(&self, key: KeyId) -> bool {
         let own = self.region.as_ref().map(|it| &it.region);
         self.replication(key).is_none_or(|it| Some(&it.version.epoch.region) == own)

@@ -47,7 +47,7 @@ named! {
 }
 
 named! {
-    /// Where an object is in its life. It follows from the object's dates.
+    /// The lifecycle state of an object, which is derived from its dates.
     #[derive(Clone, Copy, Debug, PartialEq, Eq)]
     ObjectState { PreActive, Active, Deactivated, Compromised, Destroyed }
 }
@@ -67,9 +67,9 @@ pub struct ObjectForm {
     pub data_type: Option<i32>,
     /// What the object may be used for.
     pub usage_mask: Option<i32>,
-    /// Whether the content must never leave.
+    /// Whether the content must never be exported.
     pub is_not_extractable: bool,
-    /// Whether it must never leave in clear.
+    /// Whether the content must never be exported as plaintext.
     pub is_sensitive: bool,
     /// Whether Keyward has generated it.
     pub is_generated: bool,
@@ -115,7 +115,7 @@ pub struct Object {
     pub created: Timestamp,
     /// When it last changed.
     pub changed: Timestamp,
-    /// How often its dates or attributes have changed.
+    /// The number of times that the object's dates or attributes have changed.
     pub revision: i32,
     /// The start of the id of the history that has made the latest of these changes, and the revision that it began with.
     pub revised_by: ([u8; 4], i32),
@@ -150,7 +150,7 @@ meta_row! {
 #[derive(Clone, Copy, Serialize, Deserialize)]
 pub(crate) struct ObjectPurge(#[serde(with = "codec::Requires::<18>")] pub u64);
 
-/// With its entries in the indexes. Destroying an object does not change its size.
+/// The charge includes the object's index entries. Destroying an object does not change it.
 impl Charged for Object {
     fn charge(&self) -> (AccountId, u64) {
         let names = self.attributes.values("Name").count();

@@ -20,7 +20,7 @@ pub struct ObjectUse {
     pub key: KeyId,
     /// The id of the object.
     pub id: Arc<str>,
-    /// When, in Region time.
+    /// When the object was used, in Region time.
     pub at: Timestamp,
 }
 
