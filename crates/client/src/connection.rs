@@ -37,7 +37,7 @@ use crate::session::{Session, SessionConfig, SessionConfigError};
 
 /// After this time without a connection, the client tries the next node.
 pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
-/// How often the client tries all nodes before a call fails.
+/// How many times the client tries all nodes before a call fails.
 const ROUNDS_MAX: u32 = 3;
 /// The wait after the first round. It grows by the same time with each further round.
 const ROUND_BACKOFF: Duration = Duration::from_millis(100);
@@ -116,7 +116,7 @@ pub enum Retry {
 pub struct Client {
     endpoints: Vec<String>,
     channels: Vec<NodeChannel>,
-    /// How many of these the configuration names. The others are remembered members.
+    /// How many of the endpoints come from the configuration. The others are remembered members.
     configured: usize,
     members: Option<Members>,
     /// The index of the node that responded last.

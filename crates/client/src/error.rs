@@ -25,7 +25,7 @@ const CLOSED: &str = "closed";
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum NoAnswer {
-    /// Its time was over.
+    /// The call timed out.
     Timeout,
     /// No connection was made.
     NotConnected,
@@ -33,7 +33,7 @@ pub enum NoAnswer {
     ConnectionLost,
     /// The node closed the stream of a [`crate::DataPlane`].
     StreamClosed,
-    /// That stream ended otherwise.
+    /// The stream of a data plane ended in any other way.
     StreamBroke,
 }
 
@@ -101,11 +101,11 @@ pub(crate) struct Details {
     pub lacks_access_key: bool,
 }
 
-/// How far a request has come without a response.
+/// How far a request got before it failed without a response.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Progress {
     NotConnected,
-    /// The connection closed before it took the request.
+    /// The connection closed before it accepted the request.
     NotTaken,
     Unknown,
 }

@@ -33,7 +33,7 @@ pub struct SessionConfig {
     pub endpoints: Vec<String>,
     /// The authorities of the servers' certificates, PEM. Only `http://` needs none.
     pub authority: Option<Vec<u8>>,
-    /// Who calls.
+    /// The identity that makes the calls.
     pub caller: SessionCaller,
     /// The timeout of one call.
     pub timeout: Duration,
@@ -63,11 +63,11 @@ pub enum SessionCaller {
         /// The Region that the requests are signed for.
         region: String,
     },
-    /// Access keys that change while the client lives.
+    /// A source of access keys that change during the client's lifetime.
     Renewed(Box<dyn KeySource>),
 }
 
-/// Gives a client its present access key.
+/// Supplies a client with its current access key.
 pub trait KeySource: Send + Sync {
     /// Returns a [`SessionCaller::AccessKey`], or why there is none. The client asks before each
     /// call, so keep the result until it is due.

@@ -94,7 +94,8 @@ fn start(cli: Cli) -> ExitCode {
     // rustls needs a process-wide crypto provider. A second call fails, which is harmless.
     drop(keyward_outgoing::tls_provider().install_default());
     let workers = match cli.command {
-        // It only passes calls on. More threads would cost memory, and time to wake each other.
+        // The plugin only forwards calls. More threads would cost memory, and time to wake each
+        // other.
         Command::Common(keyward_commands::Command::KubernetesPlugin(_)) => 1,
         _ => std::thread::available_parallelism().map_or(2, usize::from),
     };

@@ -14,7 +14,8 @@ use parking_lot::Mutex;
 
 use super::CallError;
 
-/// So many calls may always wait. With fewer, a late response has another cause than this client.
+/// The lower bound of the limit on waiting calls. If fewer calls wait, this client is not the cause
+/// of a late response.
 const LIMIT_MIN: usize = 64;
 /// A response is late after this part of the timeout, and a measurement takes as long. At three
 /// times a node's capacity, the limit then begins while all queued calls can still finish.

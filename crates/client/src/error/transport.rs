@@ -4,7 +4,7 @@
 use keyward_model::with_causes;
 use tonic::Status;
 
-/// What has happened to a connection.
+/// The way in which a connection failed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Break {
     /// The server has rejected the caller's certificate with an alert, and so has read no request.

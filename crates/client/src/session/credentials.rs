@@ -46,7 +46,7 @@ pub(super) struct Keys {
     pub(super) region: String,
     /// How far the Region's clock is ahead of this machine's, in seconds.
     clock_offset: i64,
-    /// In boot time.
+    /// When to renew these keys, in boot time.
     renew_at: Duration,
 }
 
@@ -97,7 +97,7 @@ impl Credentials {
         }
     }
 
-    /// Returns the keys that [`Session::renew_if_due`] has left.
+    /// Returns the keys that [`Session::renew_if_due`] last stored.
     pub(super) async fn keys(&self) -> Result<Arc<Keys>, Status> {
         self.keys.lock().await.clone().ok_or_else(|| Status::unauthenticated(NO_SESSION))
     }

@@ -27,7 +27,7 @@ use crate::connection::{CONNECT_TIMEOUT, host_and_port};
 use crate::error::not_connected;
 
 pub(super) const FORM: &str = "application/x-www-form-urlencoded";
-/// As in gRPC.
+/// The maximum size of a message in bytes, the same as gRPC's default.
 pub(super) const MESSAGE_BYTES_MAX: usize = 4 << 20;
 const WRONG_PORT: &str = "a session needs the node's AWS port (aws.listen)";
 

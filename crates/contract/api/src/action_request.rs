@@ -16,7 +16,7 @@ use crate::member::{Member, Pattern, report, report_missing};
 const PARAMETERS_MAX: usize = 220;
 /// The parameters that hold a file. It could be the wrong one, so records have only its hash.
 const FILES: [&str; 2] = ["CaCertificates", "KeySet"];
-/// The most items of each of these lists.
+/// The maximum number of items, and the list parameters to which it applies.
 const LISTS_MAX: (usize, [&str; 2]) = (50, ["TagKeys", "TransitiveTagKeys"]);
 const PATH: &str = r"/|/[\u0021-\u007E]+/";
 const POLICY_PATH: &str = "(/[A-Za-z0-9.,+@=_-]+)*/";

@@ -25,9 +25,9 @@ pub struct Action {
     pub required: &'static str,
     /// The names of the optional parameters. Every action also takes `Account`.
     pub optional: &'static str,
-    /// What a call must pass.
+    /// The checks that a call of this action must pass.
     pub guards: Guards,
-    /// The type of its response.
+    /// The type of the action's response.
     pub response: TypeId,
 }
 

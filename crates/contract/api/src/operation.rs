@@ -26,7 +26,7 @@ pub struct Rpc {
     pub approval: &'static [Approval],
     /// What it changes, if the two-person rule can guard it.
     pub subject: Subject,
-    /// Whether a rehearsal serves it.
+    /// Whether a rehearsal serves the RPC.
     pub rehearsal: Rehearsal,
     /// The links that grant it, if it is an operation of the key service.
     pub reach: Reach,

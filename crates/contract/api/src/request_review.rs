@@ -8,9 +8,9 @@ use serde::{Deserialize, Serialize};
 pub struct RequestReview {
     /// What the request changes, or depends on, apart from `Policies`.
     pub changes: Vec<Change>,
-    /// For a change in IAM, and for the policy of a new key.
+    /// The reviews of policies. Filled for a change in IAM, and for the policy of a new key.
     pub policies: Vec<PolicyReview>,
-    /// For the deletion of a key, or of its material.
+    /// The review of a deletion. Set if the request deletes a key or its material.
     pub deletion: Option<DeletionReview>,
 }
 
@@ -20,9 +20,9 @@ pub struct RequestReview {
 pub struct Change {
     /// Its name, such as `key of alias/orders`.
     pub what: String,
-    /// `None` if it does not exist yet.
+    /// The value before the request. `None` if it does not exist yet.
     pub before: Option<String>,
-    /// `None` if the request removes it.
+    /// The value after the request. `None` if the request removes it.
     pub after: Option<String>,
 }
 
@@ -32,19 +32,19 @@ pub struct Change {
 pub struct PolicyReview {
     /// What the policy is for.
     pub place: Place,
-    /// `None` if the request adds a policy.
+    /// The current policy. `None` if the request adds a policy.
     pub present: Option<String>,
-    /// `None` if the request removes one.
+    /// The new policy. `None` if the request removes one.
     pub new: Option<String>,
     /// The actions that the change may allow in further requests.
     pub gained_actions: Vec<String>,
-    /// The actions that it may allow in fewer.
+    /// The actions that the new policy may allow in fewer requests.
     pub lost_actions: Vec<String>,
     /// What `policy lint` says about the new policy.
     pub warnings: Vec<Warning>,
-    /// Those who gain come first.
+    /// The callers whose access changes. Those who gain access come first.
     pub affected: Vec<Affected>,
-    /// How many more are affected.
+    /// The number of affected callers that are not listed.
     pub unlisted: usize,
 }
 
@@ -87,30 +87,30 @@ pub struct Warning {
     pub at: Option<keyward_model::ground::Spot>,
 }
 
-/// Somebody whom a new policy concerns.
+/// A caller whose access a new policy affects.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Affected {
-    /// What changes for them.
+    /// How the caller's access changes.
     pub effect: Effect,
     /// An ARN, `*` for everybody, or the subject and the provider of tokens.
     pub name: String,
-    /// For a role, those who get the same by assuming it.
+    /// For a role, the callers that are affected in the same way because they can assume it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub assumers: Option<Assumers>,
 }
 
-/// Those who can assume a role, also through other roles.
+/// The callers that can assume a role, directly or through other roles.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Assumers {
     /// The first of them, in the form of [`Affected::name`].
     pub names: Vec<String>,
-    /// Whether there may be others.
+    /// Whether the list may be incomplete.
     pub is_partial: bool,
 }
 
-/// What a new policy means for somebody.
+/// How a new policy changes a caller's access.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[allow(missing_docs)]
 pub enum Effect {
@@ -141,9 +141,9 @@ impl Effect {
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct DeletionReview {
-    /// Such as `SYMMETRIC_DEFAULT`.
+    /// The key spec, such as `SYMMETRIC_DEFAULT`.
     pub key_spec: String,
-    /// Such as `ENCRYPT_DECRYPT`.
+    /// The key usage, such as `ENCRYPT_DECRYPT`.
     pub key_usage: String,
     /// The last cryptographic call, in RFC 3339.
     pub last_used: Option<String>,
@@ -151,7 +151,7 @@ pub struct DeletionReview {
     pub aliases: Vec<String>,
     /// The number of its grants.
     pub grants: usize,
-    /// The first of their grantees.
+    /// The first few grantees of the key's grants.
     pub grantees: Vec<String>,
     /// The number of its KMIP objects.
     pub objects: usize,
@@ -159,6 +159,7 @@ pub struct DeletionReview {
     pub other_regions: Vec<String>,
     /// Whether it is the primary of a multi-Region key.
     pub is_primary: bool,
-    /// Those who have used it in the last 90 days, as `keyward:ListKeyAccess` returns them.
+    /// The principals that have used the key in the last 90 days, as `keyward:ListKeyAccess`
+    /// returns them.
     pub users: crate::responses::KeyAccess,
 }

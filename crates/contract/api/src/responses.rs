@@ -84,7 +84,7 @@ pub trait Paged: Response {
     type Item: Send;
 
     fn items(&mut self) -> &mut Vec<Self::Item>;
-    /// Returns `None` on the last page.
+    /// Returns the marker of the next page, or `None` on the last page.
     fn marker(&self) -> Option<&str>;
 }
 

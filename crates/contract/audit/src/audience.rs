@@ -19,18 +19,18 @@ pub struct Audience {
 /// The accounts to which the caller is a stranger.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Others {
-    /// There are none.
+    /// No other account sees the record.
     #[default]
     None,
-    /// Those whose keys or role the call was allowed to use.
+    /// The accounts that own the keys or the role that the call was allowed to use.
     Owners([Option<AccountId>; 2]),
-    /// Those that an operator's call has read, or in which it changes who has power.
+    /// The accounts that an operator's call has read, or whose permissions it changes.
     Affected(Vec<AccountId>),
-    /// Likewise, all accounts.
+    /// An operator's call that affects all accounts.
     All,
 }
 
-/// What an account is to a record.
+/// The role in which an account reads a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
     /// See [`Audience::account`].

@@ -38,7 +38,7 @@ pub fn compatible_events(line: &str) -> Vec<Json> {
     let is_current = record["userIdentity"]["principalId"].is_string();
     let mut events = events(record.clone());
     let mut added = std::mem::replace(&mut events[0], record);
-    // It has only what `events` has moved away from the places that the record keeps.
+    // `added` keeps only the members that `events` has moved from their places in the record.
     take(&mut added["additionalEventData"], "keyward");
     // CloudTrail has no such event, so no query needs its lists twice.
     if added["eventName"] == "AuthorizeRequest" {

@@ -35,7 +35,7 @@ pub enum Value<'a> {
     Labels(&'a [Option<Arc<str>>]),
     /// A list of any values.
     List(&'a [Value<'a>]),
-    /// What [`crate::Record::excerpt`] has returned, perhaps on another node.
+    /// The output of [`crate::Record::excerpt`], possibly from another node.
     Excerpt(&'a str),
 }
 

@@ -10,7 +10,7 @@ use crate::read::Filter;
 /// The name of a summary's record.
 pub const SUMMARY_EVENT: &str = "SummarizeCalls";
 
-/// The events that are no calls.
+/// The names of the events that are not API calls.
 const OWN_EVENTS: &str = "ActivateDomainKey AdoptAuditRecords AnnounceChange ApplyChange \
     ChangeMembership ChangeQuota ClaimCertificate DeleteExpiredKeyMaterial DeleteKey DeregisterRoot \
     DetectBrokenAuditChain EraseNodeData ExportAccessKeys ExportDomainKey ExportKeyMaterial \

@@ -37,7 +37,7 @@ pub enum CallOutcome {
     Success,
     /// With any error.
     Failure,
-    /// With the error `AccessDenied`, unless the call waits.
+    /// With the error `AccessDenied`, unless the call is waiting for approval.
     Denied,
     /// With a request for approval that nobody has decided yet.
     Waiting(#[serde(with = "keyward_model::schema::Requires::<18>")] ()),
@@ -303,7 +303,8 @@ impl FilterFields<'_> {
         // A key id matches every ARN that ends with the id.
         let identifies = |text: &str| match (text.rsplit_once(":key/"), key.rsplit_once(":key/")) {
             (Some((_, id)), None) => id == key,
-            // The resources say which account's key that is.
+            // A bare key id matches only if no resource gives the key's full ARN, which says whose
+            // key it is.
             (None, Some((_, id))) => {
                 id == text && !self.resources.iter().any(|it| it.arn.ends_with(id))
             }
@@ -767,7 +768,7 @@ impl TrailFollower {
         let at = firsts.partition_point(|first| *first <= self.wanted).saturating_sub(1);
         let Some(first) = firsts.get(at) else { return Ok(false) };
         if self.wanted > 0 && *first > self.wanted {
-            // Retention has overtaken this reader.
+            // Retention has deleted records that this reader had not read yet.
             let expected = std::mem::replace(&mut self.wanted, *first);
             let kind = DamageKind::Missing { expected, found: *first };
             return Err(Damage { file: segment::path(&self.dir, *first), offset: 0, kind }.into());

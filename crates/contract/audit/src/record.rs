@@ -23,7 +23,8 @@ pub const RECORD_BYTES_MAX: usize = 2 * 1024 * 1024;
 
 /// The size in bytes above which request parameters are shortened, if a call changed nothing.
 const PARAMETERS_BYTES_MAX: usize = 16 * 1024;
-/// The same for a call whose caller was rejected or throttled. Such calls cost the caller nothing.
+/// The size in bytes above which request parameters are shortened, if the caller was rejected or
+/// throttled. Such calls cost the caller nothing.
 const UNAUTHORIZED_PARAMETERS_BYTES_MAX: usize = 1024;
 
 /// The identity that made a call.
@@ -101,7 +102,7 @@ pub struct Record<'a> {
     pub failure: Option<&'a KmsError>,
     /// The accounts that read the record. By default, none.
     pub audience: &'a Audience,
-    /// What a change has replaced, by its name.
+    /// The previous values that a change has replaced, by name.
     pub replaced: Option<&'a BTreeMap<String, String>>,
     /// Where the node's state stood after a change. A state that includes this place has the change.
     pub place: Option<&'a str>,

@@ -10,7 +10,7 @@ pub struct RecordedToken<'a> {
     pub provider: &'a str,
     /// The issuer's URL without `https://`.
     pub issuer: &'a str,
-    /// The subject. It is a stranger's text.
+    /// The subject. This is untrusted text.
     pub subject: &'a str,
 }
 

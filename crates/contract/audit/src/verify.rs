@@ -69,7 +69,7 @@ pub struct Verification {
     pub covered: u64,
     /// The number of records of an earlier version, which are not chained.
     pub unchained: u64,
-    /// [`CommittedHeads::first`].
+    /// The oldest record that must exist, from [`CommittedHeads::first`].
     required: u64,
     /// The heads that are not checked yet, the lowest last. The flag is false if the node had
     /// already committed that sequence number. Such a head proves nothing about earlier records.

@@ -3,7 +3,7 @@
 use crate::names::SUMMARY_EVENT;
 use crate::read::Filter;
 
-/// How every ARN begins.
+/// The prefix of every ARN.
 pub const ARN_START: &str = "arn:";
 
 /// Returns the id in the ARN of a key, and any other name as it is.

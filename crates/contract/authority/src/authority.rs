@@ -456,7 +456,7 @@ impl<K: SigningKey> Authority<K> {
             Subject::Principal(_) | Subject::Invitation(_) | Subject::Region(..) => {
                 vec![ExtendedKeyUsagePurpose::ClientAuth]
             }
-            // No API accepts this usage.
+            // No API accepts this key usage, so the certificate cannot authenticate a caller.
             Subject::Snapshot(..) => vec![ExtendedKeyUsagePurpose::CodeSigning],
             Subject::Node(_) | Subject::JoiningNode(_) => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]

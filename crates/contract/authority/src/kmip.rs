@@ -12,7 +12,8 @@ use rcgen::{
 use crate::authority::{authority_params, date, distinguished_name, random_serial};
 use crate::{Authority, AuthorityError, CERTIFICATE_BACKDATED_MS};
 
-/// It outlasts the longest certificate that it issues in its first ten years.
+/// Lifetime of the authority's certificate. It outlasts the longest certificate that the authority
+/// issues in its first ten years.
 const AUTHORITY_DAYS: u32 = 30 * 365;
 
 /// Who gets a certificate.

@@ -44,7 +44,7 @@ pub(crate) fn name_of<'a>(certificate: &'a X509Certificate<'_>) -> &'a str {
 pub fn is_authority_of(region: &Region, certificate: &[u8]) -> bool {
     let Ok(([], certificate)) = X509Certificate::from_der(certificate) else { return false };
     let prefix: String = name_prefix(region.as_str()).chars().take(NAME_CHARS_MAX).collect();
-    // The oldest names end with the Region.
+    // The oldest names end right after the Region's name, hence the added space.
     format!("{} ", name_of(&certificate)).starts_with(&prefix)
         && certificate.is_ca()
         && certificate.verify_signature(None).is_ok()

@@ -8,16 +8,16 @@ use keyward_model::lineage::{HistoryId, JournalPosition, Place, Precedence, sort
 
 use crate::header::Branch;
 
-/// Where a snapshot or a part stands.
+/// The position of a snapshot or a part in the Region's history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Standing {
     /// The history in which the file was made.
     pub history: HistoryId,
     /// The index of its last entry in the Region's log.
     pub applied: u64,
-    /// Absent before Region version 11.
+    /// The position in the journal. Absent before Region version 11.
     pub position: Option<JournalPosition>,
-    /// Absent before Region version 18.
+    /// The lineage of the file's state. Absent before Region version 18.
     pub branch: Option<Branch>,
 }
 
@@ -52,7 +52,7 @@ impl Standing {
 /// A snapshot in a [`Catalog`].
 #[derive(Clone, Debug)]
 pub struct Listed<T> {
-    /// What the store knows of it.
+    /// The object that represents the snapshot in the store.
     pub object: T,
     /// When it was taken. If the clocks were ahead then, the catalog gives it the time of its successor.
     pub taken_ms: i64,

@@ -89,7 +89,7 @@ pub enum SnapshotError {
         /// The Region that the header names.
         region: String,
     },
-    /// A part does not belong where it is.
+    /// A part cannot be used here: it is invalid, or does not continue the changes before it.
     #[error("{0}")]
     Unfit(&'static str),
     /// A part in the file of a snapshot cannot be used.

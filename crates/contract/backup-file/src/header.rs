@@ -35,7 +35,7 @@ pub struct Header {
     pub version: String,
     /// The Region's version, but at most 17. The jobs of 0.19.0 store no file that has a later one here.
     pub schema: u8,
-    /// The Region's version, if that is later.
+    /// The Region's version, if it is higher than `schema`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub later_schema: Option<u8>,
     /// Number of keys in the snapshot.
@@ -70,7 +70,7 @@ pub struct Header {
     pub audit_heads: Vec<SignedHead>,
 }
 
-/// What a file says of the lineage of its state.
+/// The lineage of a file's state, as its header records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Branch {
     /// The rank of its history.
@@ -202,7 +202,7 @@ impl Header {
         }
     }
 
-    /// Returns where the file stands.
+    /// Returns the file's position in the Region's history.
     #[must_use]
     pub fn standing(&self) -> Standing {
         // `parse` has checked the id.

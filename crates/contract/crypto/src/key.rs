@@ -46,8 +46,8 @@ impl Key {
         Ok(Self { spec, secret, public: Some(public) })
     }
 
-    /// Takes the secret of another key, and keeps the public key. Tests imitate a fault of memory so,
-    /// because the libraries' memory is opaque.
+    /// Replaces the secret with that of another key, and keeps the public key. Tests use this to
+    /// imitate corrupted memory, because the libraries' memory is opaque.
     #[doc(hidden)]
     pub fn replace_secret(&mut self, other: Self) {
         self.secret = other.secret;

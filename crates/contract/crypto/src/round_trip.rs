@@ -5,7 +5,7 @@ use keyward_model::{Algorithm, KeyUsage, MessageType};
 
 use crate::{CryptoError, Key, Result};
 
-/// It has the length of the digests that Ed25519ph signs.
+/// The test message. It has the length of the digests that Ed25519ph signs.
 pub(crate) const MESSAGE: &[u8] = &[b'k'; 64];
 
 /// No result of a round trip leaves this file, so none needs randomness.

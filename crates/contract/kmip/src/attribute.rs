@@ -12,7 +12,7 @@ const NAME_BYTES_MAX: usize = 200;
 /// The Name Type of a name that is no URI.
 const PLAIN_NAME: Value = Value::Enumeration(1);
 
-/// Who sets an attribute, and how often an object has it.
+/// Who sets an attribute, and how many instances of it an object can have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum AttributeKind {
     /// Only the server sets it.

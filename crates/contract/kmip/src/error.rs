@@ -28,9 +28,9 @@ pub enum ResultReason {
 /// A failed operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct KmipError {
-    /// The reason, for programs.
+    /// The machine-readable reason.
     pub reason: ResultReason,
-    /// The cause and the fix, for people.
+    /// A human-readable description of the cause and the fix.
     pub message: String,
     /// The code, if a call of the key service has failed. Such a call has its audit record already.
     pub code: Option<ErrorCode>,

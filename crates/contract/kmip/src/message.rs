@@ -8,7 +8,7 @@ const BATCH_MAX: usize = 64;
 const SUCCESS: i32 = 0;
 const OPERATION_FAILED: i32 = 1;
 
-/// The minor number of a version 1.
+/// A KMIP protocol version 1.x, represented by its minor number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version(pub i32);
 

@@ -23,7 +23,7 @@ pub struct KmsError {
     /// Before Region version 18, the encoded form has no reason. So read it with [`Self::reason`].
     #[serde(with = "Detail::<18>")]
     pub reason: Reason,
-    /// What the reason is about.
+    /// The detail that goes with the reason, such as a request id or a line number.
     #[serde(with = "Detail::<18>")]
     pub subject: Option<Arc<Text>>,
     /// What was denied. The node that decides also writes the record, so this does not travel.
@@ -66,7 +66,7 @@ impl DeniedBy {
     }
 }
 
-/// Compares what every Region version stores.
+/// Compares only the fields that every Region version stores.
 impl PartialEq for KmsError {
     fn eq(&self, other: &Self) -> bool {
         (self.code, &self.message, self.outcome_unknown, &self.throttle)

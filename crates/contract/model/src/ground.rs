@@ -1,4 +1,4 @@
-//! What a finding about policies rests on.
+//! The structured evidence behind a finding about policies.
 
 use std::fmt;
 use std::sync::Arc;
@@ -49,19 +49,20 @@ pub struct Ground {
     pub part: Part,
     /// The statement or the grant, as a [`Label`].
     pub label: Arc<str>,
-    /// The action, or words for several.
+    /// The action, or a description of several actions.
     pub actions: String,
     /// Whether the statement names only the caller's account, whose IAM policies then decide.
     pub is_for_account: bool,
     /// The grantee of a grant.
     pub grantee: String,
-    /// For people: the conditions, or for a miss what the statement requires.
+    /// Human-readable text: the conditions or, for a statement that does not match, what it
+    /// requires.
     pub detail: String,
     /// Whether it is a Deny with `NotPrincipal`.
     pub has_exemptions: bool,
 }
 
-/// What a detail says in place of a value that is not known.
+/// The placeholder in a detail for a value that is not known.
 pub const UNKNOWN_VALUE: &str = "depends on the request";
 
 impl From<Part> for Ground {

@@ -558,7 +558,7 @@ mod tests {
 
     #[test]
     fn fuzz_ids_and_arns() {
-        /// An id has only one spelling.
+        /// Parses an id, and asserts that it formats back to the same text.
         fn parsed<T: FromStr + ToString>(text: &str) -> Option<T> {
             text.parse().ok().inspect(|id: &T| assert_eq!(id.to_string(), text))
         }

@@ -1,4 +1,4 @@
-//! Where a state stands in the history of its Region. Nodes and backup jobs order states by this.
+//! The position of a state in the history of its Region. Nodes and backup jobs order states by it.
 
 use serde::{Deserialize, Serialize};
 
@@ -19,7 +19,7 @@ pub struct JournalPosition {
     pub mark: u64,
 }
 
-/// Where a state stands.
+/// The position of a state in the history of its Region.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Place {
     /// The history to which the state belongs.

@@ -34,7 +34,7 @@ reasons! {
     /// The error comes from an earlier node or Region version, which sends only its text.
     #[default]
     Unstated,
-    /// The error code says all.
+    /// There is no more specific reason than the error code.
     Plain,
     /// A call of KMS, IAM or STS is denied. The subject is the request id.
     Denied,
@@ -70,9 +70,9 @@ reasons! {
     PolicyLine,
     /// The caller could not change the new key policy again.
     LocksOut,
-    /// The question must name a key.
+    /// The action that the caller asks about needs a key, and the request names none.
     NeedsKey,
-    /// The question must name a token.
+    /// Only a token can call the action that the caller asks about, and the request names none.
     NeedsToken,
     /// The text is no share of a root.
     InvalidShare,
@@ -94,7 +94,7 @@ reasons! {
     Sensitive,
 }
 
-/// It travels by name, so that a release can add a reason without a Region version.
+/// A reason is serialized by name, so that a release can add one without a new Region version.
 impl serde::Serialize for Reason {
     fn serialize<S: serde::Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.serialize_str(self.name())

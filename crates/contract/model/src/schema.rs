@@ -8,22 +8,22 @@ use std::cell::Cell;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-// serde cannot pass these to the declarations.
+// These are thread-locals because serde cannot pass context to the fields' serializers.
 thread_local! {
     /// The schema of the record that is being encoded or decoded. Outside of one, nothing is later.
     static RECORD_SCHEMA: Cell<u8> = const { Cell::new(u8::MAX) };
-    /// What the value that is being encoded needs.
+    /// The lowest schemas that can hold the value that is being encoded.
     static NEEDS: Cell<Needs> = const { Cell::new(Needs::NOTHING) };
 }
 
 /// The lowest schemas that hold the parts of a value.
 #[derive(Clone, Copy)]
 pub struct Needs {
-    /// For its fields.
+    /// The lowest schema that has the value's fields.
     pub fields: u8,
-    /// For its variants.
+    /// The lowest schema that has the value's variants.
     pub variants: u8,
-    /// For its [`Detail`]s, which a record can omit.
+    /// The lowest schema that has the value's [`Detail`]s, which a record can omit.
     pub details: u8,
 }
 

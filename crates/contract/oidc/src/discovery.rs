@@ -9,7 +9,7 @@ const WHAT: &str = "discovery document";
 /// What Keyward needs of `/.well-known/openid-configuration`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Discovery {
-    /// Where the key set is. This can be another host than the issuer's.
+    /// The URL of the key set. Its host can differ from the issuer's.
     pub jwks_uri: HttpsUrl,
 }
 

@@ -23,18 +23,18 @@ pub enum UrlError {
     /// It has a fragment.
     #[error("the URL must not have a fragment (#)")]
     Fragment,
-    /// It is an issuer's, and has a query.
+    /// The URL of an issuer has a query.
     #[error("an issuer's URL must not have a query (?)")]
     Query,
     /// Its path or query has a character other than letters, digits and these.
     #[error("after its host, the URL may have only letters, digits and {0}")]
     Character(&'static str),
-    /// It is an issuer's, and its path is not in normal form.
+    /// The path in the URL of an issuer is not in normal form.
     #[error("an issuer's path must not have the segments . or ..")]
     DotSegment,
 }
 
-/// Why text is not a JSON object with one meaning.
+/// Why text is not an unambiguous JSON object.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum JsonError {
     /// It is not JSON.
@@ -45,7 +45,7 @@ pub enum JsonError {
         /// The column of the error.
         column: usize,
     },
-    /// It is another kind of value.
+    /// The JSON value is not an object.
     #[error("is not a JSON object")]
     NotAnObject,
     /// Parsers differ in which of two members they keep.
@@ -173,7 +173,7 @@ pub enum TokenError {
     /// It does not say which of its audiences it was issued to.
     #[error("the token has several audiences and no azp; get a token for one audience")]
     SeveralAudiences,
-    /// It is meant for somebody else.
+    /// The token was issued for another audience.
     #[error(
         "the token's audience (azp, or else aud) is not a client ID of the provider; get a token \
          for one of them, or add the audience to the provider"

@@ -41,7 +41,7 @@ pub(crate) fn name(value: &Value) -> Option<&str> {
     value.as_str().filter(|text| (1..=255).contains(&text.len()) && !text.contains(is_control))
 }
 
-/// What [`name`] accepts.
+/// Describes the values that [`name`] accepts, for error messages.
 pub(crate) const NAME: &str = "a string of 1 to 255 bytes, without control characters";
 
 fn is_control(c: char) -> bool {

@@ -37,7 +37,7 @@ impl Algorithm {
         }
     }
 
-    /// Returns `None` for RSA.
+    /// Returns the elliptic curve, or `None` for RSA.
     fn curve(self) -> Option<Curve> {
         match self {
             Self::Rs256 | Self::Rs384 | Self::Rs512 => None,

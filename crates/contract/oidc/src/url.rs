@@ -15,7 +15,7 @@ pub struct HttpsUrl {
     text: String,
     host: Range<usize>,
     port: u16,
-    /// Where the authority ends.
+    /// The offset at which the URL's authority ends and its path begins.
     path: usize,
 }
 

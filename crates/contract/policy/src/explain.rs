@@ -42,12 +42,12 @@ pub struct Finding {
     pub side: Side,
     /// At most 500 bytes of English.
     pub text: String,
-    /// The same, for programs.
+    /// The machine-readable form of the finding.
     pub ground: Ground,
 }
 
 impl Finding {
-    /// Returns a finding that is only for people.
+    /// Returns a finding that has only human-readable text.
     #[must_use]
     pub fn plain(side: Side, text: String) -> Self {
         Self { side, text, ground: Ground::default() }

@@ -16,7 +16,7 @@ pub struct Warning {
     pub rule: &'static str,
     /// The statement, the problem, and the fix.
     pub message: String,
-    /// The same, in parts.
+    /// The location and the problem, in structured form.
     pub at: Option<Spot>,
 }
 

@@ -80,7 +80,7 @@ pub(crate) struct Matcher<'r> {
     context: &'r dyn Context,
     web_identity: Option<&'r WebIdentity<'r>>,
     pub(crate) mode: Mode,
-    /// Is charged when the matcher is dropped.
+    /// The budget that is charged for the matcher's steps when the matcher is dropped.
     budget: &'r Budget,
     steps_max: usize,
     steps_left: Cell<usize>,

@@ -5,14 +5,14 @@ use crate::matcher::{Match, Matcher, Mode};
 use crate::principal::Level;
 use crate::{Budget, Request};
 
-/// Which of a caller's requests for an action pass.
+/// Which of a caller's requests for an action are allowed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reach {
-    /// None.
+    /// No request is allowed.
     Never,
     /// It depends on unknown values.
     Sometimes,
-    /// All.
+    /// Every request is allowed.
     Always,
 }
 
@@ -30,7 +30,7 @@ pub fn reach(request: &Request<'_, '_>) -> Reach {
 /// A statement of the resource's policy that may apply to a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Applicable {
-    /// The place among the statements, from 0.
+    /// The zero-based index of the statement.
     pub index: usize,
     /// False for a Deny.
     pub is_allow: bool,

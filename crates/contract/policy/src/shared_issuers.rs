@@ -104,8 +104,9 @@ fn limits(condition: &Condition, key: &str, is_open: fn(&Pattern) -> bool) -> bo
         && matches!(&condition.test, Test::String(patterns) if !patterns.iter().any(is_open))
 }
 
-/// Returns whether a pattern matches a claim whatever the customer's name is. So it is if nothing but a
-/// label is fixed before its first wildcard. A variable has the value of the stranger's own token.
+/// Returns whether a pattern matches a claim regardless of the customer's name. That is the case if
+/// nothing but a label is fixed before its first wildcard. A variable fixes nothing, because it
+/// takes its value from the stranger's own token.
 fn admits_strangers(pattern: &Pattern) -> bool {
     let mut fixed = Vec::new();
     let mut is_exact = pattern.rest.is_empty();

@@ -29,7 +29,7 @@ pub struct WindowUse {
 /// The result of an allocation.
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
 pub enum Allocation {
-    /// That many tokens, valid for that long.
+    /// The number of allocated tokens, and how long they are valid.
     Tokens(u64, Duration),
     /// No tokens are left. Some will be available after that time.
     Exhausted(Duration),

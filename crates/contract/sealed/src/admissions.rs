@@ -31,7 +31,7 @@ pub trait Admissions {
 pub struct AdmittedLink<'a> {
     /// This Region's private transfer key.
     pub own_key: &'a SealedToken,
-    /// The public one of the other Region.
+    /// The other Region's public transfer key.
     pub public_key: &'a [u8],
     /// Whether the other Region may get secret access keys.
     pub is_wide: bool,

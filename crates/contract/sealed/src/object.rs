@@ -15,7 +15,7 @@ use std::fmt;
 use keyward_model::KeyMaterialId;
 use serde::{Deserialize, Serialize};
 
-/// The first byte.
+/// The format version, which is the first byte of a sealed object.
 pub const OBJECT_VERSION: u8 = 1;
 /// The bytes before the sealed content.
 pub const OBJECT_HEADER_BYTES: usize = 49;

@@ -15,7 +15,7 @@ const COPY: &str = "reset-copy";
 const MANIFEST: &str = "reset-copy/manifest.json";
 /// Exists from the beginning of a first start until its copy is complete.
 const PROMISED: &str = "seeding";
-/// Exists while the copy is brought back.
+/// A marker file that exists while the saved copy is being restored.
 const RESETTING: &str = "resetting";
 /// What a node changes or loses in its directory. Its configuration and its log stay.
 const NODE_FILES: [&str; 4] = ["data", "root.key", "node.key", "node.pem"];
@@ -98,7 +98,7 @@ impl Baseline {
         self.mark(PROMISED, false)
     }
 
-    /// Brings the copy back. No node may run.
+    /// Restores the saved copy. No node may be running.
     pub fn reset(&self) -> Result<(), Failure> {
         let manifest = self.manifest()?;
         self.mark(RESETTING, true)?;

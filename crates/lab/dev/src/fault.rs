@@ -210,7 +210,7 @@ pub struct RequestedFaults {
 }
 
 impl RequestedFaults {
-    /// Returns no faults.
+    /// Returns an empty set of faults with the given count of resets.
     pub fn after_resets(resets: u64) -> Self {
         Self { resets, ..Self::default() }
     }

@@ -70,7 +70,7 @@ pub struct Fleet {
     children: Vec<Option<Child>>,
     /// The chosen binary with which each node was last started, if it had one.
     binaries: Vec<Option<PathBuf>>,
-    /// What the nodes accept and report.
+    /// The emulation options of the nodes.
     pub(crate) emulation: EmulationArgs,
 }
 

@@ -390,7 +390,7 @@ impl DevRegion {
         let (from, to) = if away { (here, there) } else { (there, here) };
         match from.exists() {
             true => fs::rename(&from, &to).map_err(io_failure("move", &from)),
-            // The file is where it should be.
+            // The file has been moved already.
             false => Ok(()),
         }
     }
@@ -411,7 +411,7 @@ impl DevRegion {
     /// Deletes the keys and the data directory of a stopped node.
     pub(super) fn destroy(&self, node: u16) -> Result<(), Failure> {
         let directory = self.node_directory(node);
-        // A root that is unavailable has another name.
+        // The key file of an unavailable root was renamed, so move it back first.
         drop(self.move_root(node, false));
         for path in ["root.key", "node.key", "node.pem"].map(|name| directory.join(name)) {
             if path.exists() {

@@ -34,20 +34,20 @@ struct Contents {
     keys: Vec<Spanned<Key>>,
     principals: Vec<Spanned<Principal>>,
     quotas: Vec<Spanned<Quota>>,
-    /// What local-kms takes, and has no effect here.
+    /// Warnings about settings that local-kms accepts, but that have no effect here.
     warnings: Vec<String>,
 }
 
 #[derive(Default)]
 struct Key {
     id: String,
-    /// The first Region if it is absent.
+    /// The key's Region. Defaults to the first Region.
     region: Option<String>,
     replicas: Vec<String>,
     spec: Option<KeySpec>,
     usage: Option<String>,
     description: Option<String>,
-    /// Oldest first. Without one, the Region generates it.
+    /// The key's materials, oldest first. If there are none, the Region generates one.
     materials: Vec<Material>,
     aliases: Vec<String>,
     tags: BTreeMap<String, String>,

@@ -24,7 +24,8 @@ const NO_OTHER_SOURCES: [(&str, &str); 3] = [
     ("AWS_SHARED_CREDENTIALS_FILE", "/dev/null"),
     ("AWS_EC2_METADATA_DISABLED", "true"),
 ];
-/// These decide how an SDK retries, and so are a part of the application.
+/// The environment variables that are kept. They decide how an SDK retries, and so are a part of
+/// the application.
 const KEPT: [&str; 3] = ["AWS_MAX_ATTEMPTS", "AWS_RETRY_MODE", "AWS_DEFAULTS_MODE"];
 pub const START_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -93,7 +94,7 @@ struct Group {
 
 impl Drop for Group {
     fn drop(&mut self) {
-        // An error means that they have ended.
+        // An error means that the processes have exited already.
         let _ = self.id.map(|id| kill_process_group(id, Signal::KILL));
     }
 }

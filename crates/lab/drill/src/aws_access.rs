@@ -133,7 +133,7 @@ impl Deployment {
         let (client, end) = (connect(&config)?, RealEnv.boot_now() + patience);
         let call = Call::DescribeKey { key: self.key_id(load.key.get_ref()) };
         let name = load.name.get_ref();
-        // Only a caller who is authenticated is denied.
+        // `AccessDeniedException` ends the wait too: it proves that the caller was authenticated.
         while let Err(error) = client.call(call, Attempts::UntilTimeout).await
             && error.code.as_deref() != Some("AccessDeniedException")
         {

@@ -56,7 +56,7 @@ pub struct Deployment {
     pub dev: Option<DevProcess>,
     /// The upgrade, if the drill has steps for one.
     pub upgrade: Option<Upgrade>,
-    /// What the steps have left in force.
+    /// The effects of steps that are still in force, and how to undo them.
     pub undo: super::undo::Undo,
 }
 

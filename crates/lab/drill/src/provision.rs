@@ -77,7 +77,7 @@ impl DevProcess {
         dir: &Path,
         patience: Duration,
     ) -> Result<Self, Failure> {
-        // These are meant for another `dev up`.
+        // Inherited values of these variables are meant for another `dev up`.
         for name in ["REGION", "SEED", "CONTROL", "S3"] {
             command.env_remove(format!("KEYWARD_DEV_{name}"));
         }
@@ -139,7 +139,7 @@ impl DevProcess {
         Ok((urls, region.aws_environment()?.into_iter().collect()))
     }
 
-    /// Returns the variables that lead to each Region.
+    /// Returns the environment variables with which a program connects to each Region.
     pub fn regional_variables(&self) -> Vec<(String, String)> {
         let mut variables =
             vec![("KEYWARD_DRILL_REGIONS".to_owned(), self.regions.regions.join(","))];

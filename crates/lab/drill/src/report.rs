@@ -54,7 +54,7 @@ pub struct RegionResult {
     pub region: String,
     /// The recovery time: the longest time without a successful call of any load.
     pub rto_ms: u64,
-    /// When this time began, from the beginning of the drill.
+    /// When the outage that `rto_ms` measures began, from the beginning of the drill.
     pub rto_began_ms: u64,
     /// The number of acknowledged changes.
     pub changes: u64,

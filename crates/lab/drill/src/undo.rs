@@ -16,7 +16,7 @@ use super::definition::{Action, Drill, DrillStep};
 use super::deployment::{CALL_TIMEOUT, CommandResult, Deployment};
 use super::step_command::{StepCommand, StepCommandLine};
 
-/// What a step does to something.
+/// Whether a step begins or ends a lasting effect.
 enum Change {
     Begins(String, Remedy),
     Ends(String),

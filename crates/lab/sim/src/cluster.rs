@@ -357,7 +357,7 @@ impl Cluster {
         }));
     }
 
-    /// Returns the timers in the configuration of a node. They are the Region's.
+    /// Returns the timers in a node's configuration, which normally equal the Region's.
     fn timers_of(&self, index: usize) -> Timers {
         let differs = on(Bug::DifferentTimers) && index == INITIAL_NODES - 1;
         match self.timers {

@@ -74,7 +74,7 @@ struct Message {
     answer: Option<Answer>,
 }
 
-/// How often each fault happens, in a thousand steps.
+/// How many times each fault happens per thousand steps.
 #[derive(Clone, Copy, Default)]
 struct Rates {
     crash: u64,

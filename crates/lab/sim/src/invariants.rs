@@ -58,7 +58,7 @@ pub struct Invariants {
     rules: Mutex<NodeInvariants>,
     meters: Mutex<QuotaMeters>,
     trails: Mutex<AuditTrails>,
-    /// The nodes that fail their callers.
+    /// Tracks the nodes whose callers get failures.
     pub outages: health::Outages,
 }
 

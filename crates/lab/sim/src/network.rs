@@ -36,7 +36,7 @@ impl NetworkConditions {
 
 /// The kind of an append message, which is the byte after its schema version.
 const APPEND: u8 = 0;
-/// The kind of a request for a vote.
+/// The message kind of a vote request.
 const VOTE: u8 = 1;
 
 fn has_entries(body: &[u8]) -> bool {
@@ -137,12 +137,12 @@ impl SimNetwork {
         self.links.lock().blocked_entries.insert(to);
     }
 
-    /// Takes the next request for a vote off a link.
+    /// Intercepts the next vote request on a link.
     pub fn hold_vote(&self, from: NodeId, to: NodeId) {
         self.links.lock().holds_vote = Some((from, to));
     }
 
-    /// Returns that request, once it was sent.
+    /// Returns the vote request that `hold_vote` has intercepted, once it was sent.
     #[must_use]
     pub fn held_vote(&self) -> Option<Vec<u8>> {
         self.links.lock().held_vote.take()

@@ -403,7 +403,7 @@ impl QuotaCallers {
                     self.call(kind, alone.unwrap_or_else(|| rng.pick(&nodes)));
                     sleep(Duration::from_micros(rng.below(3000))).await;
                 }
-                // That is 70 % of the rate.
+                // This pause keeps the caller at 70 % of its rate limit.
                 sleep(Duration::from_millis(calls * 10_000 / (7 * limit.limit))).await;
             }
             sleep(CALL_TIMEOUT).await;

@@ -84,7 +84,7 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
     };
     plan.regions.iter_mut().for_each(|(_, plan)| plan.upgrade = options.upgrade);
     if options.upgrade {
-        // Both need the newest Region version.
+        // Derived access and narrow links both need the newest Region version.
         (plan.derived_access, plan.narrow_links) = (false, None);
     }
     let world = World::new(seed, plan.stall_permille);

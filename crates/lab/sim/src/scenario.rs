@@ -38,7 +38,7 @@ const ALIASES: usize = 3;
 const KEYS_FIRST: usize = 4;
 /// How long a client's last change may take.
 const CLIENTS_END_WITHIN: Duration = Duration::from_secs(40);
-/// What the operator of an upgrade may intend.
+/// The plans from which the operator of an upgrade draws one.
 const COURSES: &[Course] = &[
     Course::Finalizes,
     Course::Finalizes,

@@ -47,7 +47,7 @@ const DOWN: Duration = Duration::from_millis(2);
 /// How long a leadership transfer may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// A staged moment.
+/// A simulation that stages one rare situation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Scene {
     /// A restarted node is asked for its vote while the leader, which it has forgotten, still
@@ -125,9 +125,10 @@ pub enum Scene {
     StopDuringTransfer,
     /// All machines lose power, and the node with the longest log can open no connection.
     LongestLog,
-    /// The same, in a Region whose version does not let nodes fetch a log.
+    /// Like `LongestLog`, in a Region whose version does not let nodes fetch a log.
     LongestLogBeforeUpgrade,
-    /// The same, and the only other node that had the last change comes back with a stale disk.
+    /// Like `LongestLog`, and the only other node that had the last change comes back with a stale
+    /// disk.
     OnlyCopy,
     /// A change is retried before its fence, on two nodes at once, and after a restart.
     RetriedChanges,
@@ -139,7 +140,7 @@ pub enum Scene {
     RevokedStores,
     /// Nodes crash between generating a key in a token and creating it.
     OrphanedKeys,
-    /// A moment between three Regions.
+    /// A scene that involves three Regions.
     Regions(RegionsScene),
 }
 

@@ -36,7 +36,7 @@ use send::Waiting;
 const SAMPLES_MAX: usize = 240;
 /// One in this many ciphertexts is kept.
 const SAMPLE_ONE_IN: u64 = 8;
-/// How often a client tries to make a change.
+/// How many times a client tries to make a change.
 const TRIES_MAX: usize = 5;
 /// The waiting period of every deletion: the shortest that the API allows.
 pub const WINDOW_DAYS: i32 = 7;
@@ -70,7 +70,7 @@ pub struct Simulation {
     /// Invariants that are checked during the run.
     pub invariants: Invariants,
     caller: Arc<Caller>,
-    /// The same principal, with an expired certificate.
+    /// The clients' principal, with an expired certificate.
     expired: Arc<Caller>,
     rng: Mutex<SimRng>,
     /// The streams that clients send calls over, if they use any.

@@ -134,7 +134,7 @@ impl Workloads {
     async fn create_and_delete(self: &Arc<Self>, issuer: &Issuer, rng: &mut SimRng) -> Option<()> {
         let keys = key_set(&[&self.signer]).to_json();
         let mut create = vec![("Url", issuer.url()), ("ClientIDList.member.1", AUDIENCE)];
-        // Otherwise, nodes fetch the keys.
+        // Half of the providers get a key set. For the others, nodes fetch the keys.
         create.extend(rng.permille(500).then_some(("KeySet", keys.as_str())));
         self.change("CreateOpenIDConnectProvider", &create, rng).await?;
         // The sessions of the last provider with this ARN must not come back.

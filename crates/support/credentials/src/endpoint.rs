@@ -31,7 +31,7 @@ pub struct Endpoint {
     port: u16,
     has_tls: bool,
     ca_file: Option<PathBuf>,
-    /// What a user calls `ca_file`.
+    /// The name under which the user knows the setting `ca_file`.
     ca_setting: &'static str,
     agent: &'static str,
 }
@@ -105,7 +105,7 @@ impl Endpoint {
         Request::post("/").header(HOST, &self.authority).header(CONTENT_TYPE, content_type)
     }
 
-    /// The caller sets the timeout.
+    /// Sends a request. The caller must apply a timeout.
     pub async fn send(&self, mut head: request::Parts, body: Bytes) -> Result<Response, String> {
         // Not signed, since proxies change it.
         head.headers.insert(USER_AGENT, HeaderValue::from_static(self.agent));

@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 
 const VALUE_BYTES_MAX: usize = 16 << 10;
 
-/// What signs a request. Each value fits into a header.
+/// The credentials that sign a request. Each value is valid in a header.
 pub struct Keys {
     /// The id of the access key.
     pub id: Zeroizing<String>,

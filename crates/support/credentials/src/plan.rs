@@ -16,7 +16,7 @@ const ROLES_MAX: usize = 10;
 /// The shortest session that STS gives.
 const SECONDS_MIN: u32 = 900;
 const SESSION_NAME: &str = "keyward";
-/// What an SDK would sign in with, in a browser.
+/// The profile settings with which an SDK would sign in through a browser.
 const SIGN_INS: [&str; 6] = [
     "sso_session",
     "sso_start_url",
@@ -26,10 +26,10 @@ const SIGN_INS: [&str; 6] = [
     "login_session",
 ];
 
-/// What the configuration says about credentials.
+/// Where the configuration says to get credentials.
 #[derive(Clone, Debug)]
 pub enum Origin {
-    /// Nothing: the environment and AWS's two files decide.
+    /// Nothing is configured, so the environment and AWS's two shared files decide.
     Ambient,
     /// The profiles of this file alone.
     File(PathBuf),
@@ -54,7 +54,7 @@ pub(crate) struct Role {
     pub seconds: u32,
 }
 
-/// The first keys.
+/// The source of the initial keys.
 pub(crate) enum Start {
     Stored(Keys),
     Process(Vec<String>, Place),
@@ -114,7 +114,7 @@ struct Selection {
     name: String,
     /// Whether a variable names it, so that it must exist.
     is_named: bool,
-    /// The file of a configuration, which alone counts.
+    /// The file that the configuration names, if any. No other file is then used.
     file: Option<String>,
     may_run: bool,
 }

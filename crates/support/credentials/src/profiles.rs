@@ -112,7 +112,7 @@ fn sections(file: &Input) -> Result<Vec<(String, Section)>, InputError> {
 pub(crate) struct Profile {
     pub in_credentials: Section,
     pub in_config: Section,
-    /// Both. The file of credentials wins.
+    /// Both sections, merged. The credentials file takes precedence.
     pub merged: Section,
 }
 

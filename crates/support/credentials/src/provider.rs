@@ -20,14 +20,14 @@ const TRY_AGAIN: Duration = Duration::from_secs(10);
 pub struct Provider {
     origin: Origin,
     service: Service,
-    /// What [`Self::checked`] has read, for the first keys.
+    /// The plan that [`Self::checked`] has read, kept for getting the first keys.
     plan: Mutex<Option<Plan>>,
     held: Mutex<Option<Held>>,
     /// Concurrent calls share one renewal.
     renewal: tokio::sync::Mutex<()>,
 }
 
-/// Both times are in boot time.
+/// The cached keys, with the times of their renewal and their expiry in boot time.
 #[derive(Clone)]
 struct Held {
     keys: Arc<Keys>,

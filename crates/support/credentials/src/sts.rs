@@ -23,11 +23,11 @@ const TIMEOUT: Duration = Duration::from_secs(30);
 /// the settings name another.
 #[derive(Clone)]
 pub struct Service {
-    /// Its URL, unless it is at AWS.
+    /// The service's endpoint, unless the service is at AWS.
     pub endpoint: Option<Endpoint>,
     /// The URL of STS, if the configuration has one. It wins over the environment.
     pub sts: Option<Endpoint>,
-    /// Its Region.
+    /// The service's Region.
     pub region: String,
 }
 

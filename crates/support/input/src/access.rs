@@ -20,7 +20,7 @@ struct Process {
     groups: Vec<u32>,
 }
 
-/// Those who have any access to a file.
+/// The users and groups that have any access to a file.
 #[derive(Debug, PartialEq, Eq)]
 struct Access {
     mode: u32,

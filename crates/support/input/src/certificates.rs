@@ -20,7 +20,7 @@ pub fn system_authorities_file() -> Option<PathBuf> {
         .map(PathBuf::from)
         .find(|path| path.exists())
 }
-/// How the names of the Regions' own authorities begin.
+/// The prefix of the names of the Regions' own authorities.
 const OWN_AUTHORITY: &str = "Keyward";
 
 type Parsed<'a> = (&'a Block, X509Certificate<'a>);

@@ -44,7 +44,7 @@ impl Input {
         Self::file_or_stdin(Some(path).filter(|path| path.as_ref() != Path::new("-")), kind)
     }
 
-    /// Takes what a caller or a prompt has supplied. Errors call it `name`.
+    /// Wraps bytes that a caller or a prompt has supplied. Errors refer to them as `name`.
     pub fn memory(name: &str, bytes: &[u8], kind: Kind) -> Result<Self, InputError> {
         Self::read(name.to_owned(), bytes, kind)
     }

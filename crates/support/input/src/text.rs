@@ -95,7 +95,7 @@ impl Input {
             }
             let why = match (character, encoding) {
                 (Some('\r' | '\n'), _) => continue,
-                // Files that were joined have a mark each.
+                // Concatenated files can each begin with a byte order mark.
                 (Some(MARK), _) if text.is_empty() || text.ends_with('\n') => continue,
                 (Some('\0'), _) => {
                     "a zero byte: the file is binary, or mixes UTF-16 with another encoding"

@@ -12,7 +12,8 @@ use hyper::rt::{Sleep, Timer};
 use hyper_util::rt::TokioTimer;
 use parking_lot::Mutex;
 
-/// Only a connection that has sent a request is worth keeping for longer.
+/// How long a new connection may wait for its first request. Only a connection that has sent a
+/// request is worth keeping for longer.
 const FIRST_REQUEST_TIMEOUT: Duration = Duration::from_secs(25);
 
 type BoxSleep = Pin<Box<dyn Sleep>>;

@@ -88,7 +88,7 @@ impl Drop for ClearOnDrop<'_> {
     }
 }
 
-/// Completes each request, or gives it a task.
+/// Polls each request in place, and spawns a task for each one that does not complete.
 fn begin(batch: &mut Vec<BoxFuture<'static, ()>>) {
     let mut began = None;
     for mut request in batch.drain(..) {

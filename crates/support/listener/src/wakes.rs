@@ -25,7 +25,7 @@ impl Wakes {
         self.is_woken.load(Ordering::SeqCst)
     }
 
-    /// Like [`Self::is_woken`], and clears the note.
+    /// Like [`Self::is_woken`], and clears the flag.
     pub(crate) fn take(&self) -> bool {
         self.is_woken() && self.is_woken.swap(false, Ordering::SeqCst)
     }

@@ -37,7 +37,7 @@ pub struct Limits {
 }
 
 impl Limits {
-    /// For a caller that limits the number and the time of its requests itself.
+    /// The limits for a caller that bounds the number and the duration of its requests itself.
     pub const USUAL: Self = Self {
         busy: Semaphore::MAX_PERMITS,
         idle: 8,
@@ -100,7 +100,7 @@ impl Connection {
         &mut self,
         request: Request<Body>,
     ) -> Result<Response<Incoming>, (hyper::Error, Option<Request<Body>>)> {
-        // A closed connection gives the request back below.
+        // Ignore the error: if the connection is closed, `try_send_request` returns the request.
         drop(self.sender.ready().await);
         self.sender.try_send_request(request).await.map_err(|mut error| {
             let unsent = error.take_message();
@@ -109,7 +109,7 @@ impl Connection {
     }
 }
 
-/// The right to use or open one connection.
+/// A permit to use or open one connection.
 pub(crate) type Place = OwnedSemaphorePermit;
 
 pub(crate) struct Pool<E> {

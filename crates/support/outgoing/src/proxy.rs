@@ -28,15 +28,15 @@ static PROXY: LazyLock<Result<Option<Proxy>, ProxyError>> = LazyLock::new(|| {
 /// What is wrong with the variables. The URL is not quoted, because it can have a password.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum ProxyError {
-    /// The proxy's URL.
+    /// The proxy's URL is invalid.
     #[error("KEYWARD_HTTPS_PROXY must be http://[USER:PASSWORD@]HOST:PORT")]
     Url,
-    /// An exception, by its place from 1.
+    /// An entry of the list of exceptions is invalid. The number is its position, counted from 1.
     #[error(
         "entry {0} of KEYWARD_NO_PROXY must be a domain, an address or a network such as 10.0.0.0/8, without a port"
     )]
     Exception(usize),
-    /// The size of either.
+    /// The proxy's URL or the list of exceptions is too long.
     #[error("KEYWARD_HTTPS_PROXY and KEYWARD_NO_PROXY can have {VALUE_BYTES_MAX} bytes each")]
     TooLong,
 }

@@ -34,11 +34,11 @@ pub trait Route: Send + Sync + 'static {
 pub enum Reach {
     /// Any, since the operator has named it. With TLS, the connection goes through the proxy.
     Named,
-    /// Any, without the proxy.
+    /// Any address, without the proxy.
     Direct,
-    /// Only those of this machine.
+    /// Only loopback addresses.
     Loopback,
-    /// Only these, also through the proxy.
+    /// Only these addresses, even if the connection goes through the proxy.
     Checked(Vec<SocketAddr>),
 }
 

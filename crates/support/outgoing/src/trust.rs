@@ -69,7 +69,7 @@ fn provider() -> Arc<CryptoProvider> {
     Arc::new(CryptoProvider { signature_verification_algorithms, ..crate::tls_provider() })
 }
 
-/// As for gRPC, the program's own choice comes first.
+/// Returns the process's default crypto provider, as gRPC does, or else that of `ring`.
 #[cfg(not(feature = "all-algorithms"))]
 fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default()

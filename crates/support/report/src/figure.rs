@@ -43,7 +43,7 @@ impl Colour {
 
 /// A plot with its labels.
 pub struct Figure<'a> {
-    /// What it shows, for those who cannot see it.
+    /// A description of the figure, for screen readers.
     pub title: &'a str,
     /// The items of the legend.
     pub legend: Markup,

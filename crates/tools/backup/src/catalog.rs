@@ -21,12 +21,13 @@ const READS: usize = 8;
 
 pub type Snapshot = Listed<StoredSnapshot>;
 
-/// What says where a snapshot stands.
+/// The source from which the catalog takes a snapshot's position in the history.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum Trust {
-    /// Its label, if it has one.
+    /// The snapshot's label, if it has one.
     Labels,
-    /// Its header, if that can be read. So whoever can only add objects hides nothing from a restore.
+    /// The snapshot's header, if it is readable. An attacker who can only add objects then cannot
+    /// hide anything from a restore.
     Headers,
 }
 
@@ -34,7 +35,7 @@ pub enum Trust {
 pub struct StoreCatalog {
     pub order: Catalog<StoredSnapshot>,
     pub labels: Labels,
-    /// Why the snapshots without a standing have none, by their names.
+    /// The snapshots whose position is unknown: the reason, by the snapshot's name.
     pub unreadable: BTreeMap<String, String>,
     last_parts: BTreeMap<HistoryId, StoredPart>,
 }

@@ -29,10 +29,12 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 /// How often a lasting failure is printed.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);
-/// After so many parts, or bytes, a snapshot is taken early, because a restore reads them all.
+/// After this many parts, or `BYTES_MAX` bytes, a snapshot is taken early, because a restore reads
+/// all parts.
 const PARTS_MAX: u64 = 10_000;
 const BYTES_MAX: usize = 64 << 20;
-/// After so many failed reads from a Region that responds, the part is too large for the link.
+/// After this many failed reads from a Region that responds, the part counts as too large for the
+/// link.
 const READS_MAX: u32 = 3;
 
 struct Job<'a> {
@@ -59,7 +61,7 @@ struct Follower {
     reported: Option<Duration>,
 }
 
-/// Returns only if the options are wrong.
+/// Runs the backup job continuously. Returns only if the options are wrong.
 pub async fn follow(
     connect: &ConnectArgs,
     args: &RunArgs,
@@ -178,7 +180,7 @@ impl Follower {
             if !bytes.is_empty() {
                 let (part, mut reached) =
                     (Part::parse(bytes).map_err(Failure::from_error)?, self.reached.clone());
-                // What a restore would reject is never confirmed.
+                // A part that a restore would reject is never confirmed.
                 if let Err(why) = reached.advance(&part) {
                     errln!("warning: a new snapshot replaces a part, because {why}");
                     return Ok(());

@@ -19,7 +19,7 @@ const NUMBERED_KEPT: usize = 8;
 const MANIFEST_BYTES_MAX: u64 = 64 << 20;
 const FORMAT: u32 = 1;
 
-/// What a store knows beyond its files.
+/// The metadata that a store keeps besides its backup files.
 #[derive(Clone, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Manifest {
@@ -52,7 +52,7 @@ pub struct RecordedSnapshot {
     pub stored_ms: i64,
 }
 
-/// What the copy of a trail must have.
+/// The records that the copy of an audit trail must contain.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct TrailRecord {

@@ -224,7 +224,7 @@ pub async fn run_once(
     }
     report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);
     if let (Some(stored), Some(members), true) = (&stored, &members, report.problems.is_empty()) {
-        // Clocks that are ahead delete nothing.
+        // Use the earliest of these times, so that a clock that is ahead causes no deletions.
         let now = stored.header.taken_ms.min(RealEnv.wall_now_ms());
         let (now, keep) = (witnessed_ms.map_or(now, |ms| ms.min(now)), &args.retention);
         let delete = async {

@@ -44,7 +44,7 @@ pub struct Object {
 /// Whether a store was searched for objects behind delete markers.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub enum HiddenScan {
-    /// It was, or it has no versions.
+    /// The store was searched, or it has no versions.
     Complete,
     /// The credentials may not list versions.
     Denied,

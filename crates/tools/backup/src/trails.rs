@@ -24,7 +24,7 @@ use crate::store::{Object, Store};
 /// A node commits a head at least once a second.
 const COMMIT_POLL: Duration = Duration::from_millis(200);
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
-/// How often a copy continues after files that another job has stored first.
+/// How many times a copy resumes after files that another job has stored first.
 const CONTINUATIONS: u32 = 3;
 
 fn newest(heads: &CommittedHeads) -> u64 {

@@ -169,7 +169,8 @@ pub fn parse_date_or_time(text: &str) -> Result<Timestamp, &'static str> {
     parse_time(text)
 }
 
-/// Returns a record's operation and its resource. For a service's request, they are the service's.
+/// Returns a record's operation and its resource. For AuthorizeRequest, these are the action and
+/// the resource that the service asked about.
 pub fn operation_of(record: &Value) -> (Option<&str>, Option<&str>) {
     let text = |pointer: &str| record.pointer(pointer).and_then(Value::as_str);
     match (text("/eventName"), text("/requestParameters/actionName")) {
@@ -344,7 +345,7 @@ pub async fn audit(
             };
             let printer = matching.printer(connect.output);
             let filter = matching.filter(connect).await?;
-            // No end of this search could show that the name is a service's.
+            // This search never ends, so it cannot report an unmatched name at its end. Warn now.
             if let Err(error) = filter.check_unmatched() {
                 errln!("warning: {}", error.message);
             }

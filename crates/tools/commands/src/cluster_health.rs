@@ -164,7 +164,7 @@ fn conditions_of_node(node: &v1::NodeStatus) -> Vec<(Condition, String)> {
 /// Returns whether a disk is full, or low.
 pub(crate) fn space_of(disk: &v1::NodeDisk) -> Option<Condition> {
     let is_below = |percent: u32| disk.free_bytes < disk.size_bytes / 100 * u64::from(percent);
-    // That is the default reserve of a node, in which it serves no calls.
+    // These limits are a node's default reserve. With less free space, it serves no calls.
     let is_in_reserve =
         is_below(list::DISK_RESERVE_PERCENT) && disk.free_bytes >> 20 < list::DISK_FULL_MIB.into();
     match is_in_reserve || is_below(list::DISK_FULL_PERCENT) {

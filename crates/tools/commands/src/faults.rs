@@ -79,7 +79,7 @@ struct EffectArgs {
     lose_response: bool,
 }
 
-/// Returns parts per million.
+/// Parses a fraction or a percentage into parts per million.
 fn parse_share(text: &str) -> Result<u32, &'static str> {
     let (number, unit) = text.strip_suffix('%').map_or((text, 1e6), |number| (number, 1e4));
     let parts = number.trim().parse::<f64>().map(|number| (number * unit).round());

@@ -37,7 +37,8 @@ pub(crate) struct Event<'a> {
     pub request_id: Member<'a>,
     #[serde(rename = "eventID")]
     pub event_id: Member<'a>,
-    /// With the type, it marks a whole event.
+    /// Only its presence matters: together with the event's type, it shows that the event is
+    /// complete.
     pub event_version: Option<IgnoredAny>,
     pub error_code: Member<'a>,
     pub error_message: Member<'a>,

@@ -133,7 +133,7 @@ fn read_trail(log: &mut Log, directory: &Path) -> io::Result<()> {
     result
 }
 
-/// Tells `watch` how many bytes have passed.
+/// A reader that reports to `watch` how many bytes it has read.
 struct Watched<R, F> {
     input: R,
     bytes: u64,

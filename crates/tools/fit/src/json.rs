@@ -25,7 +25,7 @@ const BESIDE_LISTS: &str = "NextToken nextToken nextForwardToken nextBackwardTok
 /// The most bytes before the event in a line that CloudWatch Logs has exported.
 const LINE_PREFIX_BYTES_MAX: usize = 1024;
 
-/// Why a value was not taken. serde's own message would quote the file.
+/// Why a value could not be parsed. serde's own message is not used, as it would quote the file.
 #[derive(PartialEq)]
 pub(crate) enum Stop {
     Short,
@@ -68,14 +68,14 @@ pub(crate) fn add_event(log: &mut Log, bytes: &[u8]) -> Result<usize, Stop> {
     add_at_depth(log, bytes, 0)
 }
 
-/// Like [`add_event`], inside so many envelopes.
+/// Like [`add_event`], for an event that is nested in `depth` envelopes.
 pub(crate) fn add_at_depth(log: &mut Log, bytes: &[u8], depth: usize) -> Result<usize, Stop> {
     #[derive(Deserialize)]
     struct Other<'a> {
         #[serde(borrow, rename = "eventSource")]
         source: Text<'a>,
     }
-    // Other services give the same members other types.
+    // Events of other services can have members with the same names but other types.
     let of_other_service = |stop| match parse::<Other<'_>>(bytes)? {
         (Other { source }, length) if source.0 != KMS => {
             Ok((Event { event_source: Some(source), ..Event::default() }, length))
@@ -185,7 +185,7 @@ impl Stream<'_> {
         self.try_take(use_value)?.map_err(|stop| self.error(stop.why()))
     }
 
-    /// Passes as many bytes as `use_value` has used.
+    /// Calls `use_value` with the buffered input, and consumes as many bytes as it has used.
     fn try_take(
         &mut self,
         mut use_value: impl FnMut(&[u8]) -> Result<usize, Stop>,

@@ -26,7 +26,7 @@ pub(crate) struct Peak {
 }
 
 impl Peak {
-    /// Returns the calls in the present window of so many seconds.
+    /// Adds calls, and returns the number of calls in the current window of `seconds` seconds.
     pub fn add(&mut self, seconds: u64, at: Duration, calls: u64) -> u64 {
         let began = at.as_secs() / seconds * seconds;
         if began != self.window {
@@ -41,7 +41,7 @@ impl Peak {
     }
 }
 
-/// A rate that begins with its whole burst.
+/// A rate limiter that begins with its full burst available.
 struct Rate {
     cell: RateCell,
     began: Duration,

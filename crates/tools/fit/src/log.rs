@@ -28,7 +28,7 @@ pub struct Selection {
     pub region: Option<String>,
 }
 
-/// What could save a call.
+/// The kind of cache that could avoid a call.
 #[derive(Clone, Copy, PartialEq, Eq, Hash)]
 pub(crate) enum Saving {
     Nothing,
@@ -36,7 +36,7 @@ pub(crate) enum Saving {
     BucketKey,
 }
 
-/// What many calls have in common.
+/// The properties by which calls are grouped.
 #[expect(missing_docs, reason = "named as in a quota")]
 pub struct Source {
     pub region: String,

@@ -16,7 +16,7 @@ const ROWS_MAX: usize = 100;
 pub(crate) struct Plot {
     title: String,
     limit: u64,
-    /// Its seconds, and its name.
+    /// The length of the limit's window in seconds, and the window's name.
     window: (u64, String),
     /// The seconds of a point: a whole number of the limit's windows.
     step: u64,

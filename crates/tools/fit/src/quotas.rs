@@ -14,7 +14,7 @@ use crate::Log;
 /// name callers that Keyward could not have.
 pub(crate) type Limits = BTreeMap<(&'static str, Option<String>, Covers), (Vec<Limit>, Counting)>;
 
-/// How a limit for a second counts.
+/// How calls are counted against a per-second limit.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Counting {
     /// As a Keyward Region does: a rate, and a burst on top of it.

@@ -184,7 +184,7 @@ fn suggestions(traffic: &Traffic<'_>) -> Vec<Suggestion> {
     all
 }
 
-/// Says how the results came about.
+/// Returns notes that explain how the results were computed.
 fn notes(
     Traffic { log, what_if, .. }: &Traffic<'_>,
     limiter: &Limiter<'_>,

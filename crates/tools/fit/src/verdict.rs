@@ -13,7 +13,7 @@ use crate::{Quotas, Source, Traffic};
 pub enum Verdict {
     /// No more calls are throttled than allowed.
     Fits,
-    /// More are.
+    /// More calls are throttled than allowed.
     Throttled,
     /// The log does not show enough, or no quota applies to any call.
     Unknown,

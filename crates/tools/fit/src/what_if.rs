@@ -8,7 +8,7 @@ use crate::log::{Log, Saving};
 /// Assumptions. The default changes nothing.
 #[derive(Clone, Default)]
 pub struct WhatIf {
-    /// How many calls each call becomes.
+    /// The factor by which the number of calls is multiplied.
     pub scale: Option<f64>,
     /// Regions that fail, each with the one that takes over its calls.
     pub take_overs: Vec<(String, String)>,

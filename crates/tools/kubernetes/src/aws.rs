@@ -4,16 +4,16 @@
 use std::collections::BTreeMap;
 use std::str::FromStr;
 
-/// The byte before the blob.
+/// The version byte that AWS's plugin puts before the ciphertext blob.
 pub(crate) const VERSION: u8 = b'1';
 
 /// The settings with which AWS's plugin ran. Its ciphertexts look like those of any application, so
 /// only these keys are opened, and only with this context.
 #[derive(Clone, Debug, Default)]
 pub struct AwsData {
-    /// The values of its `--key`.
+    /// The values of the option `--key` of AWS's plugin.
     pub keys: Vec<AwsKey>,
-    /// Its `--encryption-context`.
+    /// The value of the option `--encryption-context` of AWS's plugin.
     pub context: BTreeMap<String, String>,
 }
 

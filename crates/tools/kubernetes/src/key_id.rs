@@ -79,7 +79,7 @@ mod tests {
         format!("keyward:v1:{key}:{}:1798331400000", "ab".repeat(32))
     }
 
-    /// These ids lie in etcd for years.
+    /// These ids stay in etcd for years, so their format must not change.
     #[test]
     fn the_format_is_frozen_and_has_one_spelling() {
         let blob = [&[1, 1][..], &[0xcd; 16], &[0xab; 32], &[0; 64]].concat();

@@ -20,7 +20,7 @@ use crate::observe::Counters;
 use crate::server::Settings;
 use crate::v2;
 
-/// The limit of Kubernetes.
+/// The maximum size of a ciphertext that Kubernetes accepts.
 const CIPHERTEXT_BYTES_MAX: usize = 1024;
 /// Keyward's blob is 82 bytes longer than its plaintext.
 const PLAINTEXT_BYTES_MAX: usize = CIPHERTEXT_BYTES_MAX - 82;
@@ -49,7 +49,7 @@ struct Watch {
     last: Option<(Result<KeyId, Status>, Duration)>,
 }
 
-/// A ciphertext, and who has made it.
+/// A ciphertext, with the key and the node that produced it.
 struct Encrypted {
     blob: Vec<u8>,
     material: Material,
@@ -165,8 +165,8 @@ impl Plugin {
         }
     }
 
-    /// With this context, the socket opens no other application's data, and no ciphertext under
-    /// another `key_id` than its own.
+    /// Returns the encryption context. It keeps the socket from decrypting another application's
+    /// data, or a ciphertext under a `key_id` other than its own.
     fn context(&self, key_id: &str) -> Context {
         [("kubernetes:cluster", &*self.cluster), ("kubernetes:key-id", key_id)]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))

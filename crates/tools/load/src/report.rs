@@ -150,7 +150,7 @@ pub struct ClientUsage {
     pub machine: String,
     /// The median delay between the scheduled and the actual start of a call.
     pub late_p50_ms: f64,
-    /// The 99th percentile of this delay.
+    /// The 99th percentile of the delay between the scheduled and the actual start of a call.
     pub late_p99_ms: f64,
     /// Whether the client was the bottleneck. The results then describe the client, not the Region.
     pub is_bottleneck: bool,
@@ -193,7 +193,8 @@ pub struct Report {
     pub goodput_per_second: f64,
     /// The latency of successful calls, from their scheduled start.
     pub latency: Option<Latency>,
-    /// The same latency for many percentiles: the fraction of the calls, and milliseconds.
+    /// The latency of successful calls at many percentiles: the fraction of the calls, and
+    /// milliseconds.
     pub percentiles: Vec<(f64, f64)>,
     pub operations: Vec<OperationReport>,
     pub errors: Vec<ErrorCount>,

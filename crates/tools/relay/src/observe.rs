@@ -14,7 +14,7 @@ const CONNECTIONS_MAX: usize = 64;
 /// A connection has one request, and this much time for it.
 const CONNECTION_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// A server whose state anybody may see.
+/// A server that exposes its health and metrics without authentication.
 pub trait Observed: Send + Sync + 'static {
     /// Fails with a word for the cause if the server cannot do its work.
     fn readiness(&self) -> impl Future<Output = Result<(), String>> + Send;

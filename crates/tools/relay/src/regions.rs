@@ -26,7 +26,7 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 
 /// One endpoint.
 pub struct Node {
-    /// Its client.
+    /// The client for this endpoint.
     pub client: Client,
     /// Whether it belongs to another Region than the first.
     pub is_fallback: bool,
@@ -116,7 +116,7 @@ impl Regions {
         }
     }
 
-    /// Returns the numbers of the fallbacks.
+    /// Returns the indices of the fallback Regions.
     pub fn fallbacks(&self) -> Range<usize> {
         1..self.regions.len()
     }

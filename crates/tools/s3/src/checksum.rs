@@ -158,7 +158,7 @@ pub struct Verifier {
 }
 
 impl Verifier {
-    /// Only computes a checksum.
+    /// Creates a verifier that only computes a checksum, and compares it with nothing.
     pub fn new(algorithm: Algorithm) -> Self {
         let hasher = Hasher::new(algorithm);
         Self { algorithm, hasher, declared: None, md5: None, declared_md5: None, sha256: None }

@@ -20,7 +20,8 @@ use crate::store::{Bucket, Envelope, Pairs};
 
 const MANAGED_KEY: &str = "alias/aws/s3";
 const CONTEXT_KEY: &str = "aws:s3:arn";
-/// With this pair in the context, and only then, Keyward lets the server use a managed key as itself.
+/// Keyward lets the server use a managed key under its own identity only if the encryption context
+/// has this pair.
 const MARK: (&str, &str) = ("keyward:owner", "service");
 
 fn is_marked(context: &Pairs) -> bool {

@@ -222,7 +222,7 @@ impl Server {
             return Ok(Call::new(self.clone(), request, caller, bucket, None));
         }
         let caller = self.keyward.authorize(&request, permission(request.operation.action)).await?;
-        // A conditional change reveals the ETag.
+        // A conditional write reveals the ETag, so it also needs permission to read.
         if !request.head.method.is_safe() && request.header("if-match").is_some() {
             self.keyward.authorize(&request, permission("s3:GetObject")).await?;
         }

@@ -25,7 +25,7 @@ use crate::{now, tls};
 const SERVICE: &str = "s3.amazonaws.com";
 const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(5);
 const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// Keyward's sessions last 15 minutes.
+/// How long a session is cached. Keyward's sessions last 15 minutes.
 const SESSION_LIFETIME: Duration = Duration::from_secs(10 * 60);
 /// The concurrent calls for an access key, for a network, and in total. Each call needs a
 /// connection, and a node limits the connections of each client.
@@ -267,7 +267,8 @@ impl Keyward {
         Err(match code.trim_end_matches("Exception") {
             "ValidationError" => s3_error!(InvalidArgument, "{message}"),
             "Throttling" | "LimitExceeded" => s3_error!(SlowDown, "{message}"),
-            // AuthorizeRequest has accepted this server's access key, so the denial is the caller's.
+            // AuthorizeRequest has accepted this server's access key, so it is the caller who was
+            // denied.
             "AccessDenied" if action == "CreateForwardAccessSession" => {
                 s3_error!(AccessDenied, "{message}")
             }

@@ -122,9 +122,9 @@ const COPY: Names = &[
     "x-amz-copy-source-if-unmodified-since",
     "x-amz-source-expected-bucket-owner",
 ];
-/// No object has optional attributes.
+/// The parameters of listings. Optional attributes are accepted, as no object has any.
 const LIST: Names = &["prefix", "delimiter", "encoding-type", "x-amz-optional-object-attributes"];
-/// No object is locked.
+/// The parameters of deletions. Bypassing retention is accepted, as no object is locked.
 const DELETE: Names = &["x-amz-bypass-governance-retention"];
 
 /// The first matching line counts.

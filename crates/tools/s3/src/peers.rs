@@ -35,9 +35,9 @@ const SECRET_HEADER: &str = "x-keyward-peer-secret";
 const SECRET_LENGTH_MIN: usize = 32;
 const LOCATION_LIFETIME: Duration = Duration::from_secs(60);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a peer can neither read the request nor respond.
+/// How long a peer may go without reading the request or responding.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(50);
-/// The same for a copy, whose response follows its last byte.
+/// The timeout for a copy, whose response comes only after its last byte was copied.
 const COPY_TIMEOUT: Duration = Duration::from_secs(15 * 60);
 const RESPONSE_BYTES_MAX: usize = 8 << 20;
 

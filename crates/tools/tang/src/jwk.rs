@@ -20,7 +20,7 @@ pub(crate) fn base64(bytes: impl AsRef<[u8]>) -> String {
     URL_SAFE_NO_PAD.encode(bytes)
 }
 
-/// It borrows, so that a private key has no further copy.
+/// A JSON Web Key. It borrows its strings, so that a private key is not copied.
 #[derive(Deserialize)]
 struct Jwk<'a> {
     kty: &'a str,

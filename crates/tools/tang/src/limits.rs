@@ -21,7 +21,7 @@ const WAITING_PER_NAME: usize = CONNECTIONS_MAX / 4;
 /// Addresses and names without a request are forgotten this often.
 const SWEEP_INTERVAL: Duration = Duration::from_secs(1);
 
-/// It counts for its address and for the server while it exists.
+/// A guard that counts one connection against the limits of its address and of the server.
 pub(crate) struct Connection {
     _counts: [Arc<()>; 2],
 }
@@ -29,7 +29,8 @@ pub(crate) struct Connection {
 #[derive(Default)]
 struct Address {
     connections: Arc<()>,
-    /// When its earlier requests would all have come at its rate.
+    /// The state of the rate limit: when the address's earlier requests would all have arrived, had
+    /// they come at the allowed rate.
     busy_until: Duration,
 }
 
@@ -54,7 +55,7 @@ impl Addresses {
         }
     }
 
-    /// The error is the label of the metric.
+    /// Admits a connection from an address. The error is the reason's label in the metrics.
     pub fn admit(&mut self, address: IpAddr, now: Duration) -> Result<Connection, &'static str> {
         if !self.allowed.iter().any(|it| it.contains(&address)) {
             return Err("network");
@@ -78,7 +79,7 @@ impl Addresses {
     }
 }
 
-/// The order in which requests call the Region.
+/// Limits the concurrent calls to the Region, in total and for each name.
 pub(crate) struct Turns {
     all: Semaphore,
     of_names: Mutex<BTreeMap<Name, Weak<Semaphore>>>,

@@ -6,7 +6,7 @@
 use std::fmt;
 use std::str::FromStr;
 
-/// How all these aliases begin.
+/// The prefix of the aliases of all Tang keys.
 pub const ALIAS_PREFIX: &str = "alias/tang/";
 
 /// The name of a machine or a group, which is the first part of its URL.
@@ -63,7 +63,7 @@ impl Role {
     /// Both roles.
     pub const ALL: [Self; 2] = [Self::Exchange, Self::Sign];
 
-    /// Returns the end of the advertised key's alias.
+    /// Returns the suffix of the advertised key's alias.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {

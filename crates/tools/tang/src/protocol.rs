@@ -56,7 +56,7 @@ impl From<CallError> for Refusal {
 /// What a URL asks for. Each text is a thumbprint.
 #[derive(Debug, PartialEq)]
 pub(crate) enum Request<'a> {
-    /// The advertised keys, also signed by this one.
+    /// Asks for the advertisement. With a thumbprint, that key signs it too.
     Advertise(Option<&'a str>),
     Recover(&'a str),
 }

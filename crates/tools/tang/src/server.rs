@@ -29,9 +29,9 @@ use crate::protocol::{Keys, Refusal, Request};
 const BODY_BYTES_MAX: usize = 4096;
 /// How long the headers of a request may take, and then its body.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// How long a request tries to reach the Region. An election fits.
+/// How long a request tries to reach the Region: long enough for an election.
 const REGION_WAIT: Duration = Duration::from_secs(5);
-/// How long a request may take with its wait for a turn.
+/// How long a request may take, including its wait for a turn.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
 const HEALTH_INTERVAL: Duration = Duration::from_secs(5);
 

@@ -85,7 +85,7 @@ fn client(
     files: [&Option<PathBuf>; 2],
     ca: Option<&Path>,
 ) -> Result<Client, Failure> {
-    // Whoever passes --endpoint means that node.
+    // An explicit --endpoint means exactly that node, so remembered members are not used.
     let client = match ca.filter(|_| !has_option("--endpoint")) {
         Some(ca) => crate::members::client(config, ca),
         None => Client::new(config),

@@ -17,12 +17,12 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 use crate::html::times;
 use crate::problem::Problem;
 
-/// How long the Region's word on a caller is kept.
+/// How long the Region's description of a caller is cached.
 const PROFILE_LIFETIME: Duration = Duration::from_secs(60);
 /// A page does not wait longer for it, since the certificate has the name too.
 const PROFILE_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Who a credential is.
+/// The identity behind a credential.
 #[derive(Clone, Default)]
 pub(crate) struct Profile {
     pub arn: Option<String>,
@@ -39,7 +39,7 @@ pub(crate) struct Credential {
     /// When the certificate expires, in milliseconds since 1970.
     ends_ms: Option<i64>,
     modified: Vec<Option<SystemTime>>,
-    /// With the time after which the Region is asked again.
+    /// The cached profile, and the time after which the Region is asked again.
     profile: Mutex<(Profile, Duration)>,
 }
 
@@ -72,7 +72,8 @@ impl Credentials {
         })
     }
 
-    /// Returns the own credential and the operator's, as their files are now.
+    /// Returns the user's own credential and the operator's, from the current content of their
+    /// files.
     pub async fn current(&self) -> (Option<Arc<Credential>>, Option<Arc<Credential>>) {
         let of = async |source: &Option<Source>| Some(source.as_ref()?.current().await);
         tokio::join!(of(&self.own), of(&self.operator))

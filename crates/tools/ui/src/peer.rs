@@ -21,7 +21,7 @@ pub(crate) fn user_of(from: SocketAddr, to: SocketAddr) -> Option<u32> {
 fn user_in(line: &str, from: SocketAddr, to: SocketAddr) -> Option<u32> {
     let columns: Vec<&str> = line.split_whitespace().collect();
     let [_, local, remote, state, _, _, _, user, ..] = columns[..] else { return None };
-    // The table gives a closed socket to root.
+    // The kernel's table lists a closed socket as owned by root, so only established ones count.
     let is_established = state == "01";
     (is_established && is(local, from)? && is(remote, to)?).then(|| user.parse().ok())?
 }

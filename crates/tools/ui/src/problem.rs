@@ -32,7 +32,7 @@ struct Details {
 /// Why the two-person rule has refused a call.
 #[derive(Clone, Copy)]
 pub(crate) enum Unapproved<'a> {
-    /// With the id of the request.
+    /// The request with this id is waiting for approval.
     Pending(&'a str),
     Denied,
 }

@@ -27,7 +27,7 @@ use crate::sessions::{self, Session, Sessions};
 use crate::visit::{Fields, Visit};
 use crate::{assets, pages, peer, routes};
 
-/// A browser opens six. Further ones are closed.
+/// The maximum number of connections. Further ones are closed. A browser opens six.
 const CONNECTIONS_MAX: usize = 128;
 /// Holds two policies of the largest size, with every byte escaped.
 const FORM_BYTES_MAX: usize = 1024 * 1024;

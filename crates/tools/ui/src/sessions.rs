@@ -17,7 +17,7 @@ const SECRET_LIFETIME: Duration = Duration::from_secs(3600);
 const SESSION_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// Every program on the machine can ask for an address, and so write to the terminal.
 const REQUEST_INTERVAL: Duration = Duration::from_secs(2);
-/// Beyond these numbers, the oldest one ends.
+/// The maximum numbers of secrets and of sessions. Beyond them, the oldest one is dropped.
 const SECRETS_MAX: usize = 32;
 const SESSIONS_MAX: usize = 32;
 

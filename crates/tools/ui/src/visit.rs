@@ -36,7 +36,7 @@ impl Fields {
 pub(crate) struct Visit {
     pub console: Arc<Console>,
     pub session: Arc<Session>,
-    /// As the browser has sent it, with its escapes.
+    /// The path as the browser sent it, still percent-encoded.
     pub path: String,
     query: Fields,
     form: Option<Fields>,
@@ -106,7 +106,7 @@ impl Visit {
         }
     }
 
-    /// Returns who manages keys.
+    /// Returns the user who manages keys. Fails if the console has no credential but an operator's.
     pub fn user(&self) -> Result<&Actor, Problem> {
         let user = self.own.as_ref().filter(|own| own.profile.is_operator != Some(true));
         user.ok_or_else(Problem::needs_user)

@@ -1,4 +1,4 @@
-//! What each action declares about the guards that it passes.
+//! The checks that each action declares for its calls.
 
 use crate::guards::Rehearsal;
 
@@ -9,13 +9,13 @@ pub struct Guards {
     pub callers: Callers,
     /// When the two-person rule guards it.
     pub approval: Approval,
-    /// How far it reaches for the principal of a linked Region.
+    /// What a principal of a linked Region can access with the action.
     pub reach: Reach,
-    /// Whether a rehearsal serves it.
+    /// Whether a rehearsal serves the action.
     pub rehearsal: Rehearsal,
-    /// Whose rate of calls it counts against.
+    /// The principal whose rate limit the call counts against.
     pub payer: Payer,
-    /// What a second attempt does.
+    /// How a retry of the call behaves.
     pub retry: Retry,
 }
 
@@ -30,29 +30,30 @@ pub enum Callers {
     Services,
     /// Users, but not their sessions.
     LongTermUsers,
-    /// Those whom the role's trust policy admits.
+    /// The callers that the role's trust policy admits.
     TrustedByRole,
     /// The keepers of a seal, or whoever has its shares.
     Openers,
-    /// Those who may decide the named request.
+    /// The principals that may approve or deny the named request.
     Approvers,
-    /// The same, while it is open, and unless it is their own.
+    /// The approvers of the named request, while it is open and unless they made it themselves.
     Reviewers,
     /// Whoever has made the named request.
     Requester,
     /// The keepers of a seal, and whoever has opened it.
     Closers,
-    /// Nobody else.
+    /// Operators only.
     Operators,
     /// Every principal. The response has only what concerns it.
     Concerned,
     /// Every principal, about itself. The action's name has no effect in a policy.
     Themselves,
-    /// Those whose policies allow the action.
+    /// The callers whose policies allow the action.
     Policies,
-    /// Those with one of these permissions. The action shows only what they show, so a Deny of them holds for it too.
+    /// The callers that have one of these permissions. The action reveals no more than these
+    /// permissions do, so a Deny of them applies to it too.
     AnyOf(&'static [&'static str]),
-    /// Those with each of these permissions.
+    /// The callers that have all of these permissions.
     AllOf(&'static [&'static str]),
 }
 
@@ -61,24 +62,24 @@ pub enum Callers {
 pub enum Reach {
     /// No policy of another Region's principal can allow it. That Region could write any.
     Home,
-    /// It tells of a key at most what the caller's own call on that key would.
+    /// The action reveals no more about a key than the caller's own call on that key would.
     Account,
-    /// It names or lists keys, and then only those that the link names.
+    /// The action names or lists keys, and is limited to the keys that the link names.
     NamedKeys,
-    /// It tells of all keys of the account, so the link must name them all.
+    /// The action reveals all keys of the account, so the link must name them all.
     AllKeys,
 }
 
 /// When the two-person rule guards an action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Approval {
-    /// A rule cannot name it.
+    /// Never: a rule cannot name the action.
     Never,
-    /// If the rule names it.
+    /// Only if the rule names the action.
     IfNamed,
     /// Also if the rule names `IdentityChanges` or `Access`, or if an operator calls.
     InIdentityChanges,
-    /// Whatever the rule names.
+    /// Always, regardless of what the rule names.
     Always,
 }
 
@@ -91,16 +92,17 @@ pub enum Payer {
     Signer,
 }
 
-/// What a second attempt of a call does.
+/// How a retry of a call behaves.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Retry {
     /// The action changes nothing.
     Harmless,
-    /// With the same invocation id, it gets the first response.
+    /// A retry with the same invocation id gets the first attempt's response.
     SameResponse,
-    /// Likewise, but only with the credential of the first attempt, since the response has a secret.
+    /// A retry gets the first attempt's response only if it has the same invocation id and
+    /// credential, because the response contains a secret.
     SameCredentials,
-    /// It begins another session.
+    /// A retry begins another session.
     NewSession,
 }
 

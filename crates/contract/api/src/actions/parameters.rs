@@ -10,11 +10,11 @@ pub trait Parameter<K>: Copy {
 
 /// The kind of a parameter that is one text.
 pub enum Single {}
-/// The kind of a whole number.
+/// Marks a parameter that is an integer.
 pub enum Number {}
-/// The kind of `true` or `false`.
+/// Marks a parameter that is `true` or `false`.
 pub enum Flag {}
-/// The kind of a list of texts.
+/// Marks a parameter that is a list of strings.
 pub enum List {}
 /// The kind of a list of keys with values.
 pub enum Pairs {}

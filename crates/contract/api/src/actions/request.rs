@@ -11,11 +11,11 @@ use crate::responses::Response;
 pub trait Call: Copy + Send + Sync + 'static {
     /// Its name without the service.
     const NAME: &'static str;
-    /// What it returns.
+    /// The type of the action's response.
     type Response: Response;
 }
 
-/// Says that an action has the parameter `P`.
+/// Marks an action that accepts the parameter `P`.
 pub trait Takes<P>: Call {}
 
 impl<A: Call> Takes<p::Account> for A {}

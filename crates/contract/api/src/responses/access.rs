@@ -56,7 +56,8 @@ objects! {
         has_more_web_identities: bool,
     }
 
-    /// Only the last page says who can change the policy.
+    /// The principals that can take an action on a key. Only the last page says who can change the
+    /// policy.
     AblePrincipals {
         key_arn: String,
         key_state: String,

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use super::SessionCredentials;
 
 objects! {
-    /// Its status is `Pending`, `Approved`, `Denied` or `Void`.
+    /// A request for approval. Its status is `Pending`, `Approved`, `Denied` or `Void`.
     OpenRequest {
         approval_id: String,
         requester: String,
@@ -50,7 +50,7 @@ objects! {
     /// What break-glass has changed in an account.
     Closing { account: String } + if_any { changes: Vec<EmergencyChange>, unlisted_changes: u64 }
 
-    /// Its status is `Sealed`, `Open` or `Used`.
+    /// A break-glass seal. Its status is `Sealed`, `Open` or `Used`.
     Seal {
         #[serde(flatten)] changed: Closing,
         status: String,

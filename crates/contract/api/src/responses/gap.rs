@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 pub enum GapKind {
     /// Retention has removed the data.
     Retention,
-    /// The node is no member any more.
+    /// The node is no longer a member.
     FormerMember,
     /// The node did not respond, or its files are damaged.
     Unavailable,
@@ -37,9 +37,9 @@ pub struct Gap {
     pub node: Option<NodeId>,
     /// The start, as [`time_text`] writes it. `None` if it is unknown.
     pub since: Option<String>,
-    /// The end, likewise.
+    /// The end, in the same format as `since`. `None` if it is unknown.
     pub until: Option<String>,
-    /// A sentence for people.
+    /// A human-readable description.
     pub message: String,
 }
 

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-/// The place of a set in [`ReviewPage::sets`].
+/// The index of a set in [`ReviewPage::sets`].
 pub type SetId = usize;
 
 /// Some keys of an account, with who can use them and who did.
@@ -14,9 +14,9 @@ pub type SetId = usize;
 pub struct ReviewPage {
     /// Principals, subjects of tokens, and actions. An action that depends on conditions ends with `?`.
     pub names: Vec<String>,
-    /// Places in `names`.
+    /// Sets of names, each as a list of indices into `names`.
     pub sets: Vec<Vec<usize>>,
-    /// In the order of their ids.
+    /// The keys, ordered by id.
     pub keys: Vec<ReviewedKey>,
     /// For each role with access, who can assume it.
     pub assumable_by: BTreeMap<String, SetId>,
@@ -42,9 +42,9 @@ pub struct ReviewedKey {
     pub aliases: Vec<String>,
     /// Its description.
     pub description: String,
-    /// As in DescribeKey.
+    /// The key's state, as in DescribeKey.
     pub key_state: String,
-    /// `None` without automatic rotation.
+    /// The rotation period. `None` without automatic rotation.
     pub rotation_period_in_days: Option<u32>,
     /// Whether a cryptographic call was allowed in the period.
     pub was_used: bool,
@@ -60,13 +60,14 @@ pub struct ReviewedKey {
 #[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct SharedAccess {
-    /// Who they are.
+    /// The principals that share this access.
     pub principals: SetId,
     /// Their cryptographic actions.
     pub can_use: SetId,
     /// Their actions that change the key.
     pub can_manage: SetId,
-    /// Those of both that none of them has called in the period.
+    /// The actions in `can_use` and `can_manage` that none of the principals has called in the
+    /// period.
     pub unused: SetId,
     /// Whether they can give themselves any other access.
     pub can_change_policy: bool,
@@ -80,17 +81,17 @@ pub struct KeyCaller {
     pub arn: String,
     /// The operations with a call that was not denied.
     pub called: SetId,
-    /// What it can do, and has not called.
+    /// The actions that the principal may take, but has not called.
     pub unused: SetId,
-    /// All its calls.
+    /// The total number of the principal's calls.
     pub calls: u64,
-    /// Those that were denied.
+    /// The number of denied calls.
     pub denied: u64,
-    /// The hour of the last one.
+    /// The hour of the last call.
     pub last_hour: Option<String>,
 }
 
-/// Gives each value one place in a list.
+/// Interns values: assigns each distinct value an index in a list.
 #[derive(Debug, Default)]
 pub struct Places<T> {
     places: BTreeMap<T, usize>,

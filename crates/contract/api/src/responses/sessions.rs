@@ -26,7 +26,8 @@ objects! {
 
     DeniedResource { resource: String, message: String }
 
-    /// With the status `Valid`, the signer and its denials. Otherwise a message.
+    /// The result of an authorization. With the status `Valid`, it has the signer and its denials.
+    /// Otherwise it has a message.
     Authorization { status: String } + if_any {
         message: String,
         arn: String,

@@ -74,7 +74,7 @@ pub struct Report {
     pub calls_without_details: u64,
     /// Where the next page begins.
     pub marker: Option<String>,
-    /// What the totals lack. `None` from a node that does not say.
+    /// The gaps in the totals. `None` if the node does not report gaps.
     pub not_covered: Option<Vec<Gap>>,
     /// The nodes that did not send their last calls.
     #[serde(default)]

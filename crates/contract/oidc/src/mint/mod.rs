@@ -24,7 +24,8 @@ pub struct Signer {
 }
 
 impl Signer {
-    /// Takes one of two fixed keys, by whether `key` is even, and gives it an id.
+    /// Creates a signer with the id `key_id`. It uses one of two fixed keys, depending on whether
+    /// `key` is even.
     #[must_use]
     pub fn new(key: usize, key_id: &str) -> Self {
         let key = RsaKeyPair::from_der(KEYS[key % KEYS.len()]).expect("a valid test key");

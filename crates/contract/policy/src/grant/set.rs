@@ -37,7 +37,7 @@ impl Entry {
     }
 }
 
-/// Never empty.
+/// A chunk of entries, which is never empty.
 type Chunk = Arc<Vec<Entry>>;
 
 /// The grants of one key. Cloning takes constant time. The order of insertion has no effect.

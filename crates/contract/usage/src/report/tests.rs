@@ -53,7 +53,7 @@ fn every_grouping_has_the_total_that_was_computed_by_hand() {
         // 1 + 1 + 0.50 dollars: the third rotation is free.
         let rotations = vec![Timestamp(1), APRIL.plus_days(15), APRIL.plus_days(20)];
         builder.add_key(&KeyLifetime { rotations, ..lifetime(1) });
-        // 0.10 dollars, and nothing.
+        // The first of these keys costs 0.10 dollars, and the second nothing.
         builder.add_key(&KeyLifetime {
             ended: Some(Timestamp(APRIL.plus_days(3).0 - 1)),
             ..lifetime(2)

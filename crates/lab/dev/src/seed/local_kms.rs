@@ -11,7 +11,7 @@ use toml::Spanned;
 use super::yaml::Yaml;
 use super::{Contents, Key, Material, check_count, private_key};
 
-/// As many as a new key can have.
+/// The maximum number of materials that a new key can have.
 const BACKING_KEYS_MAX: usize = 10;
 const WARNINGS_MAX: usize = 50;
 
@@ -155,7 +155,7 @@ pub(super) fn parse(text: &Text) -> Result<Contents, InputError> {
             warnings.add(format!("the second key {id} is ignored"));
             continue;
         }
-        // Most keys follow the one before.
+        // Most keys come after the previous one in the text, so search from there first.
         at = text[at..].find(&id).map(|found| at + found).or_else(|| text.find(&id)).unwrap_or(at);
         let key = key(id, entry, spec, &mut warnings).map_err(|why| text.error_at(at, why))?;
         keys.push(Spanned::new(at..at, key));

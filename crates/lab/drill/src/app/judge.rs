@@ -61,7 +61,7 @@ impl Judgment {
         Self { setting: Some(setting), ..self }
     }
 
-    /// It is a weakness if there is advice.
+    /// Creates a judgment. Its grade is a weakness if there is advice, and a pass otherwise.
     fn new(seen: String, advice: Option<&'static str>) -> Self {
         Self {
             grade: if advice.is_some() { Grade::Weakness } else { Grade::Passed },
@@ -327,7 +327,7 @@ fn explanation(served: &[Operation], usual: &[Operation]) -> &'static str {
     }
 }
 
-/// Judges operations while the first Region serves nothing.
+/// Judges whether operations fail over to `region` while the first Region serves nothing.
 pub fn moves(operations: &[Operation], usual: &[Operation], region: &str) -> Judgment {
     let (advice, served) =
         ("Make every call in the other Region when the first one fails.", streak(operations));

@@ -1,6 +1,6 @@
 //! The SDK that an application uses, and what it calls the settings that advice is about.
 
-/// What advice asks to change.
+/// The SDK setting that a piece of advice asks to change.
 #[derive(Clone, Copy)]
 pub enum Setting {
     Retries,
@@ -24,7 +24,7 @@ const fn sdk(
     Sdk { agent, name, retries, timeout }
 }
 
-/// The first that matches counts.
+/// The known SDKs. The first match wins.
 const SDKS: [Sdk; 12] = [
     sdk(
         "aws-cli/",

@@ -6,7 +6,7 @@ use keyward_node::WatchedCall;
 
 use crate::application::Outcome;
 
-/// So many successes in a row are a recovery.
+/// The number of consecutive successes that count as a recovery.
 pub const STREAK: usize = 3;
 
 /// A run or a probe. Times are those of the wall clock, like those of calls.
@@ -49,7 +49,7 @@ impl Operation {
 #[derive(Default)]
 pub struct Trial {
     pub title: String,
-    /// When the fault was in force.
+    /// When the fault began.
     pub began_ms: i64,
     pub ended_ms: i64,
     pub before: Vec<Operation>,
@@ -77,7 +77,7 @@ pub fn keys(operations: &[Operation]) -> BTreeSet<String> {
     calls(operations).filter(|call| call.succeeded).flat_map(|call| call.keys.clone()).collect()
 }
 
-/// Returns the successes at the end.
+/// Returns the trailing run of successful operations.
 pub fn streak(operations: &[Operation]) -> &[Operation] {
     &operations[operations.iter().rposition(|it| !it.succeeded()).map_or(0, |at| at + 1)..]
 }

@@ -44,7 +44,7 @@ pub(super) fn check_health(history: &DrillHistory, names: &ResourceNames) -> Opt
                 || (outcome == "UnrecognizedClientException" && load.principal.is_none())
         };
         for check in &checks {
-            // A custom key store is its owner's, and no part of the Region.
+            // A custom key store belongs to its owner, so its failures are not the Region's.
             let fails = !names.keys_in_stores.contains(&load.key)
                 && lasts(&calls, check, |call| is_fault(&call.outcome));
             let mut recent =

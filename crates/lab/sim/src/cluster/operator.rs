@@ -23,7 +23,7 @@ const OPERATOR: &str = "arn:aws:iam::111122223333:user/operator";
 const CLIENT: &str = "arn:aws:iam::111122223333:user/client";
 /// How long a call of an operator may take while the Region is set up.
 const SETUP_TIMEOUT: Duration = Duration::from_secs(20);
-/// How long one of its calls about overdue deletions may take.
+/// The timeout of an operator's call about overdue deletions.
 const DECISION_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// Returns the caller who operates the Region.
@@ -120,7 +120,7 @@ impl Cluster {
         report.await.into_iter().flat_map(|it| it.overdue).map(|(_, due)| due.key).collect()
     }
 
-    /// Confirms these deletions.
+    /// Confirms the overdue deletions, on node `index`.
     pub async fn confirm_overdue_deletions(&self, index: usize) {
         let overdue = self.overdue_deletions(index).await;
         let keys: Vec<String> = overdue.iter().map(ToString::to_string).collect();

@@ -19,7 +19,7 @@ const SERVES_WITHIN: Duration = Duration::from_secs(5);
 const OBSERVED_FOR: Duration = Duration::from_secs(3);
 /// The pause between two checks.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
-/// How long a change may take at the end of that time.
+/// How long a change may take after the majority has been observed for `OBSERVED_FOR`.
 const CHANGED_WITHIN: Duration = Duration::from_secs(2);
 /// After this, the others know that the node is unreachable.
 const KNOWN_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);

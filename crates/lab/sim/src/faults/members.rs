@@ -44,7 +44,7 @@ pub(crate) enum MembershipStep {
     Promoting,
     /// The node's removal is in the leader's log.
     Removing,
-    /// The same, after the operator has requested it twice.
+    /// The node's removal is in the leader's log, after the operator has requested it twice.
     Removed,
 }
 

@@ -45,7 +45,7 @@ pub struct Seen {
     pub failed: u64,
     /// Of `failed`, those that were throttled.
     pub throttled: u64,
-    /// Of `failed`, those of a revoked key that certainly did not reach the store.
+    /// The calls among `failed` that used a revoked key and certainly did not reach the store.
     pub kept_out: u64,
 }
 
@@ -136,7 +136,7 @@ impl UsedKey {
 
     /// Uses the key on every node, until [`Self::end`].
     pub async fn use_everywhere(self: Arc<Self>, mut rng: SimRng) {
-        // Signatures take much more real time.
+        // Signing costs much more real time, so those callers pause longer.
         let pause_ms = if self.public_key.is_some() { 1200 } else { 120 };
         while !self.knowledge().has_ended {
             self.sim.cluster.machines().for_each(|machine| self.call(machine, &mut rng));
@@ -213,7 +213,7 @@ impl PendingCall {
         }
     }
 
-    /// Checks what holds during any fault.
+    /// Checks the invariants that a result must satisfy during any fault.
     fn check_result(&self, result: &Result<Response, KmsError>) -> Result<(), &'static str> {
         let is_sound = self.is_sound && self.key.store_counts().1 == self.store_counts.1;
         match result {

@@ -16,16 +16,17 @@ use crate::sleep;
 /// How a store responds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Condition {
-    /// Correctly, within 3 ms.
+    /// The store responds correctly, within 3 ms.
     #[default]
     Healthy,
-    /// Correctly, after this delay.
+    /// The store responds correctly, after this delay.
     Slow(Duration),
-    /// Never, even if the store recovers meanwhile.
+    /// The call never gets a response, even if the store recovers meanwhile.
     Hung,
-    /// With an error, at once.
+    /// The store responds with an error at once.
     Gone,
-    /// With a changed bit, or with the result of another call. It claims to be healthy.
+    /// The store responds with a changed bit, or with the result of another call. It claims to be
+    /// healthy.
     Wrong,
 }
 

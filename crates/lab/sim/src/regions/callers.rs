@@ -215,7 +215,7 @@ impl Regions {
                     return false;
                 }
                 ErrorCode::DisabledException | ErrorCode::KMSInvalidStateException => return false,
-                // It has returned without its policy.
+                // The key may have come back without its policy.
                 ErrorCode::AccessDeniedException
                     if [before, &*after]
                         .iter()

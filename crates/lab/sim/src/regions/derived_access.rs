@@ -28,7 +28,7 @@ const VALID_DAYS: u32 = 90;
 const ALLOW_RANDOM: &str =
     r#"{"Statement":{"Effect":"Allow","Action":"kms:GenerateRandom","Resource":"*"}}"#;
 
-/// What is revoked.
+/// The kind of credential that is revoked, and from which other access was derived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SourceKind {
     /// The second of three roles that were assumed one after the other. It is disabled.

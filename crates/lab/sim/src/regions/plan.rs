@@ -39,7 +39,7 @@ pub struct RegionsPlan {
     pub derived_access: bool,
     /// The keys that every link names. `None` if the links are wide.
     pub narrow_links: Option<TrustedKeys>,
-    /// How often time passes the end of waiting periods.
+    /// How many times the clock passes the end of waiting periods.
     pub dates: u64,
 }
 

@@ -29,10 +29,10 @@ const LONG_POLL_OVER: Duration = Duration::from_millis(1100);
 /// The changes that a Region loses with its disks: more than it makes until the scene ends.
 const LOST_CHANGES: i32 = 30;
 
-/// The replicas that wait before a revocation.
+/// The number of replicas that are queued ahead of a revocation.
 const BULK_KEYS: usize = 40;
 
-/// A staged moment between Regions.
+/// A simulation that stages one rare situation between Regions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RegionsScene {
     /// A lost primary comes back with changes, after two more primaries.

@@ -13,7 +13,7 @@ use crate::runtime::JoinHandle;
 use crate::upgrade::Course::{Finalizes, GoesBack, StaysMixed, StaysOld};
 use crate::upgrade::{self, Course, Run};
 
-/// What the operator of a Region may intend.
+/// The plans from which the operator of a Region draws one.
 const COURSES: &[Course] =
     &[Finalizes, Finalizes, Finalizes, Finalizes, GoesBack, StaysMixed, StaysOld];
 

@@ -11,7 +11,7 @@ use crate::runtime::HARNESS;
 use crate::simulation::described_key;
 use crate::sleep;
 
-/// Only some requests arrive at the right time.
+/// The number of tries. Several are needed, because only some requests arrive at the right time.
 const TRIES: usize = 4;
 /// How long a disk holds a call: longer than a lease, and shorter than the call's deadline.
 const HELD_FOR: Duration = Duration::from_secs(4);

@@ -7,7 +7,7 @@ use crate::{Counters, Options, Outcome, run};
 const SEEDS: u64 = 10;
 /// The number of further seeds whose Region grows, so that nodes join during the upgrade.
 const GROWING_SEEDS: usize = 3;
-/// These run only until the rare events have happened.
+/// Extra seeds, which run only until the rare events have happened.
 const FURTHER_SEEDS: std::ops::Range<u64> = 100..140;
 const REGIONS_SEEDS: u64 = 7;
 

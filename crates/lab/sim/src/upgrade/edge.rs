@@ -145,7 +145,7 @@ impl Edge {
     }
 }
 
-/// A transport behind an edge.
+/// A transport whose messages go through a `Filter`.
 struct Behind<T: ?Sized> {
     filter: Filter,
     inner: Arc<T>,

@@ -16,9 +16,10 @@ use crate::store::{Object, Visit, file_failure};
 
 const LOCK: &str = ".keyward-lock";
 const LOCK_POLL: Duration = Duration::from_millis(100);
-/// How the names of unfinished files begin.
+/// The prefix of the names of unfinished files.
 const DRAFT: &str = ".keyward-draft-";
-/// The same for a writer without the lock. Only its age shows that such a file was abandoned.
+/// The prefix of unfinished files from a writer that does not hold the lock. Only its age shows
+/// that such a file was abandoned.
 const UNLOCKED_DRAFT: &str = ".keyward-adding-";
 const ABANDONED_AFTER: Duration = Duration::from_secs(86_400);
 

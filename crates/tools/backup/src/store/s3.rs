@@ -48,7 +48,7 @@ impl Bucket {
             ));
         }
         let parts: Vec<_> = prefix.split('/').filter(|part| !part.is_empty()).collect();
-        // Stores differ in what they make of these.
+        // Stores interpret such path segments differently.
         let is_unsafe = |part: &&str| {
             matches!(*part, "." | "..") || part.contains(char::is_control) || part.trim() != *part
         };

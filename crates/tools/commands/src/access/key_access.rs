@@ -164,7 +164,7 @@ where
     Ok(all)
 }
 
-/// Returns the JSON of [`all_rows`].
+/// Returns the result of [`all_rows`] as JSON, without the members for paging.
 pub(super) fn without_paging(all: &impl serde::Serialize) -> Value {
     let mut shown = serde_json::json!(all);
     if let Some(members) = shown.as_object_mut() {

@@ -62,7 +62,7 @@ pub(super) async fn fetch(
     let mut preview = all_rows(actions, request).await.map_err(|why| missing("Preview", why)).ok();
     if let Some(preview) = &mut preview {
         super::key_access::warn_of_hidden_usage(preview.usage_hidden);
-        // The approver does not put the policy.
+        // The approver is not the caller who sets the policy, so this warning does not apply.
         preview.locks_out_caller = None;
         preview.changes.sort_by_key(|change| change.gains.is_empty());
     }
@@ -70,7 +70,7 @@ pub(super) async fn fetch(
     Review { lines, warnings: linted.ok().map(|it| it.warnings), preview, not_shown }
 }
 
-/// A part is `None` if `not_shown` says why.
+/// The review of a key policy. If a part is `None`, `not_shown` says why.
 #[derive(Default, Serialize)]
 #[serde(rename_all = "PascalCase")]
 pub(super) struct Review {

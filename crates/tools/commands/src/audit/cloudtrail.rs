@@ -120,7 +120,7 @@ pub fn as_recorded(record: &str) -> Option<String> {
 /// A log file that is not written yet. Its times are in seconds.
 struct OpenLog {
     text: String,
-    /// That of the last event.
+    /// The checksum of the last event.
     checksum: String,
     part: ChainPart,
     oldest: i64,

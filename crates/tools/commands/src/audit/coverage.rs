@@ -71,7 +71,7 @@ pub async fn removed_on(client: &Client, heads: &RegionHeads, node: NodeId) -> O
     before_oldest(node, sequence, line, "retention has removed")
 }
 
-/// Returns the oldest records that a directory lacks.
+/// Returns the gap before the oldest record in a directory, if earlier records are missing.
 pub fn removed_in(directory: &Path, node: NodeId) -> Option<Gap> {
     let oldest =
         read(Arc::new(RealFiles), directory, Filter::default()).ok()?.find_map(Result::ok)?;

@@ -161,7 +161,7 @@ impl Export {
         }
         gaps.extend(coverage::crashes(&heads, nodes));
         gaps.extend(coverage::other_nodes(&heads, nodes));
-        // The time has whole seconds.
+        // The node's time is rounded to whole seconds.
         let now = parse_time(&began.time).ok();
         if self.range.until.zip(now).is_some_and(|(until, now)| until.0 >= now.0 + 1000) {
             let why = format!("the period had not ended at {}", began.time);

@@ -69,7 +69,7 @@ impl Review {
             })?;
             progress(review.keys.len(), format!("{} keys are reviewed", review.keys.len()))?;
             let Some(marker) = marker else { break };
-            // All pages get the period of the first.
+            // All later pages use the period of the first page.
             request = request
                 .with(p::Marker, marker)
                 .with(p::Since, &review.since)

@@ -53,7 +53,7 @@ impl FileSigner {
         key.map(Self).ok_or_else(|| not_rsa(path))
     }
 
-    /// Returns an id of the public key, as long as CloudTrail's.
+    /// Returns a fingerprint of the public key, with the same length as CloudTrail's fingerprints.
     pub fn fingerprint(&self) -> String {
         sha256(self.0.public_key().unwrap_or_default())[..32].to_owned()
     }

@@ -163,7 +163,8 @@ fn locate_change(bytes: &[u8], ChainPart { node, previous, last }: ChainPart) ->
         let (stated, sequence) = own.map_or((None, None), |own| {
             (own.remove("checksum"), own.get("sequence").and_then(Value::as_u64))
         });
-        // The event for a key's owner has the sequence number of the caller's.
+        // The copy of an event for the key's owner has the same sequence number as the caller's
+        // event.
         let is_copy = !sum.is_empty() && sequence == Some(intact.sequence);
         let sequence = intact.sequence + u64::from(!is_copy);
         if sequence > last.sequence {

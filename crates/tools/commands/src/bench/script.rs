@@ -21,7 +21,7 @@ use super::resources::{BenchResources, fail_if_stopped};
 use super::{keys, try_each_operation};
 use crate::access::Request;
 
-/// The start of each call is in memory.
+/// The maximum number of calls. The start time of each call is kept in memory.
 pub const CALLS_MAX: usize = 20_000_000;
 /// The pause in which the quotas get back what the preparation has taken.
 const REFILL_TIME: Duration = Duration::from_secs(2);
@@ -40,7 +40,7 @@ pub struct Part {
 /// Loads whose keys and principals do not exist yet.
 #[derive(Default)]
 pub struct Outline {
-    /// Whom each principal stands for.
+    /// The caller that each principal of the bench stands for.
     pub principals: Vec<String>,
     /// The kinds of keys, and how many of each.
     pub key_sets: Vec<(Vec<(KeySpec, KeyUsage)>, usize)>,

@@ -15,7 +15,7 @@ const DAY: i64 = 24 * HOUR;
 /// The most names in one finding.
 const NAMES_MAX: usize = 5;
 
-/// From when on a time counts as a problem.
+/// The thresholds at which an approaching expiry or an old backup counts as a problem.
 #[derive(Clone, Copy)]
 pub struct Limits {
     pub expiry_days: u32,
@@ -107,7 +107,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     all.run(list::CHECK_ROOTS, &facts.roots, roots);
     all.run(list::CHECK_KEY_MATERIAL, &facts.status, stored_material);
     if status.is_some_and(|status| status.rehearsal) {
-        // It refuses backups and recovery keys, so their checks could give no advice.
+        // A rehearsal refuses backups and recovery keys, so their checks could give no advice.
         all.run(list::CHECK_REHEARSAL, &facts.status, |c, _| {
             c.add(
                 list::IS_REHEARSAL,
@@ -132,7 +132,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
             all.findings.push(Finding { check, ..list::VERSION_TOO_OLD.finding(detail) });
         }
     }
-    // Earlier nodes would report nothing.
+    // Nodes of earlier versions would report nothing.
     let knows_roles = |node: &v1::NodeStatus| {
         !node.reachable || node.newest_region_version >= Some(RegionVersion::CLAIMS.number().into())
     };

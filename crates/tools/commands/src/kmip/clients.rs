@@ -68,7 +68,8 @@ impl ClientCommand {
         match self {
             Self::Add(args) => {
                 let new_directory = Some(args.out.clone()).filter(|it| !it.exists());
-                // This removes only an empty directory.
+                // On failure, remove the new directory. `remove_dir` removes it only if it is
+                // empty.
                 return args
                     .run(client, format)
                     .await

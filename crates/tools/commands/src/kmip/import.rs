@@ -171,7 +171,7 @@ fn copy_of(
         .map(|it| it.value_as::<prost_types::Timestamp>())
         .transpose()?
         .map(|it| it.seconds);
-    // The policies of the KMS key replace the other server's.
+    // The policies of the KMS key replace those of the other server.
     let is_kept = |name: &str| {
         AttributeKind::of(name) != AttributeKind::OfServer
             && !["Fresh", "Operation Policy Name"].contains(&name)

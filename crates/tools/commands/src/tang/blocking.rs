@@ -12,7 +12,7 @@ use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use super::names::{BLOCK_TAG, IMPORT_TAG, Key, keys_of, search, unknown};
 use crate::all_regions::{self, RegionReport, print_reports, region_client};
 
-/// What to switch in one Region.
+/// The keys to enable or disable in one Region.
 #[derive(Default)]
 struct Wanted {
     /// Whether the Region has keys of the name. Otherwise a name that is spelled the same is another one.
@@ -23,7 +23,7 @@ struct Wanted {
     imports: BTreeSet<String>,
 }
 
-/// What has happened in one Region.
+/// The result of enabling or disabling keys in one Region.
 #[derive(Default)]
 struct Switched {
     has_keys: bool,
@@ -83,7 +83,7 @@ async fn find(client: &Client, name: &Name, wanted: &Wanted) -> Result<Vec<Key>,
 async fn switch_key(client: &Client, key: &Key, enabled: bool) -> Result<(), String> {
     let (key_id, tag_key) = (key.0.key_id.clone(), BLOCK_TAG.to_owned());
     if key.is(KeyState::PendingDeletion) || key.is(KeyState::PendingReplicaDeletion) {
-        // It is disabled if its deletion is cancelled.
+        // Cancelling the deletion leaves the key disabled anyway.
         return Ok(());
     }
     if !key.is(KeyState::PendingImport) {

@@ -70,11 +70,11 @@ pub(super) struct Maker {
     format: Format,
     name: Name,
     policy: String,
-    /// The keys here.
+    /// The keys in this Region.
     keys: Vec<Key>,
     /// The ids of further ones, which are being deleted or were never used.
     dropped: Vec<String>,
-    /// The other Regions that have one of them.
+    /// The other Regions that have one of the keys.
     others: BTreeMap<String, Client>,
 }
 
@@ -107,7 +107,7 @@ impl Maker {
     async fn look(&mut self) -> Result<(), Failure> {
         let mut keys = keys_of(&self.client, &self.name).await?;
         for key in &keys {
-            // Only this Region has no endpoints.
+            // Skip this Region, which is the only one that is listed without endpoints.
             for replica in
                 key.replicas(&self.client).await?.into_iter().filter(|it| !it.endpoints.is_empty())
             {

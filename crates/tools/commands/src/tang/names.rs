@@ -47,7 +47,7 @@ impl Key {
         self.0.key_usage.as_deref() == Some(role.usage())
     }
 
-    /// Returns the ends of its aliases.
+    /// Returns the suffixes of the key's aliases under `name`.
     pub fn ends(&self, name: &Name) -> impl Iterator<Item = &str> {
         let all = self.0.aliases().iter().filter_map(|it| Name::in_alias(it));
         all.filter(move |(own, _)| own == name).map(|(_, end)| end)

@@ -27,7 +27,7 @@ enum Connections {
 pub struct AwsClient {
     config: AwsConfig,
     connector: Connector,
-    /// For each endpoint, from its first call.
+    /// The connections to each endpoint, created at its first call.
     connections: Vec<OnceLock<Connections>>,
     /// The index of the endpoint that gets the calls.
     current: AtomicUsize,
@@ -123,7 +123,7 @@ impl AwsClient {
         let response = RealEnv.timeout(timeout, sent).await.unwrap_or(Err(NoResponse::Timeout));
         let result = response.unwrap_or_else(|why| Err(why.into_error(&attempt)));
         if result.as_ref().is_err_and(|error| error.retryable && error.throttle.is_none()) {
-            // Of the calls that fail together, only the first one moves on.
+            // If several calls fail together, only the first one switches to the next endpoint.
             let next = (at + 1) % self.connections.len();
             let _ = self.current.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
         }

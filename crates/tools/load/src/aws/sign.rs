@@ -29,7 +29,7 @@ pub(super) struct Attempt<'a> {
     pub request: &'a Request,
     /// The same for all attempts of a call.
     pub invocation: u128,
-    /// From 1.
+    /// The number of the attempt, counted from 1.
     pub number: u32,
 }
 
@@ -53,7 +53,7 @@ pub(super) struct Signer {
     second: Option<Second>,
 }
 
-/// What all requests of one second share.
+/// The precomputed signing state that all requests in the same second share.
 pub(super) struct Second {
     at: i64,
     /// The canonical request up to the target.

@@ -45,9 +45,9 @@ pub(super) fn settings(runs: &[SavedRun; 2]) -> Vec<Setting> {
 fn value(run: &SavedRun, name: &str) -> Option<String> {
     match (name, run.parameter(name)) {
         (MACHINE, _) => run.client.machine.clone(),
-        // Up to release 0.8.0, there was no other.
+        // Up to release 0.8.0, gRPC was the only protocol.
         (PROTOCOL, None) => Some("gRPC".to_owned()),
-        // The rate of a search is its result.
+        // In a search, the rate is a result and not a setting, so it is left out.
         ("Pace", Some(pace)) if !run.probes.is_empty() => {
             Some(format!("search, {}", pace.rsplit(", ").next()?))
         }

@@ -81,7 +81,7 @@ impl Index {
             Ok(database)
         })?);
         index.write(|rows| index.check_age(rows))?;
-        // Its length tells it from the file of an earlier version.
+        // Sync the file's length too: it distinguishes the file from that of an earlier version.
         index.commits.sync_all()?;
         match index.require_reserve() {
             Err(error @ StoreError::Full) => tracing::warn!("{error}"),

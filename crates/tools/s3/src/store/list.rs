@@ -6,7 +6,7 @@ use crate::error::StoreResult;
 
 pub struct Listing {
     pub prefix: String,
-    /// Empty for none.
+    /// The delimiter. Empty if there is none.
     pub delimiter: String,
     /// The page has only keys and common prefixes that sort after this name.
     pub after: String,

@@ -11,7 +11,7 @@ use crate::format::{Content, Manifest};
 
 pub type Pairs = BTreeMap<String, String>;
 
-/// The row `NAME`.
+/// A bucket. Its row has the key `NAME`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Bucket {
     pub name: String,
@@ -63,7 +63,7 @@ pub struct Attributes {
     pub tags: Pairs,
 }
 
-/// The row `BUCKET-ID/KEY`.
+/// An object. Its row has the key `BUCKET-ID/KEY`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Object {
     pub etag: String,
@@ -79,7 +79,7 @@ pub struct Object {
 #[derive(Clone, Serialize, Deserialize)]
 pub struct CompletedUpload {
     pub id: String,
-    /// [`Upload::conditions`].
+    /// The upload's conditions, from [`Upload::conditions`].
     pub conditions: Pairs,
 }
 
@@ -89,7 +89,7 @@ impl Object {
     }
 }
 
-/// The row `BUCKET-ID/KEY\0UPLOAD-ID`.
+/// A multipart upload. Its row has the key `BUCKET-ID/KEY\0UPLOAD-ID`.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Upload {
     pub id: String,
@@ -109,7 +109,7 @@ impl Upload {
     }
 }
 
-/// The row `UPLOAD-ID/NUMBER`.
+/// A part of a multipart upload. Its row has the key `UPLOAD-ID/NUMBER`.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Part {
     pub etag: String,

@@ -45,7 +45,7 @@ impl Usage {
 #[derive(Default)]
 pub(super) struct Accounts {
     limits: BTreeMap<String, u64>,
-    /// Has only accounts with a limit.
+    /// The usage of each account that has a limit.
     used: BTreeMap<String, Usage>,
 }
 

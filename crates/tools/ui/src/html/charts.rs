@@ -35,7 +35,7 @@ pub(crate) struct Series {
 
 /// Values over time.
 pub(crate) struct Chart<'a> {
-    /// What the chart shows, for those who cannot see it.
+    /// A description of the chart, for screen readers.
     pub title: &'a str,
     pub unit: Unit,
     pub slots: &'a [Slot],
@@ -54,7 +54,7 @@ impl Unit {
         }
     }
 
-    /// As in `2.5k`.
+    /// Formats a value briefly, as in `2.5k`.
     fn short(self, value: f64) -> String {
         let scales = [(1e12, "T"), (1e9, "G"), (1e6, "M"), (1e3, "k")];
         let (scale, letter) =

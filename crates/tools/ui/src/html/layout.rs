@@ -81,7 +81,7 @@ fn sidebar(visit: &Visit, current: Section) -> Markup {
 }
 
 fn heading(visit: &Visit, page: &Page) -> Markup {
-    // A page without calls names all credentials.
+    // If the page made no calls, show all credentials.
     let has_calls = visit.actors().any(|(actor, _)| actor.has_acted());
     let actors = visit.actors().filter(|(actor, _)| actor.has_acted() || !has_calls);
     html! {

@@ -18,12 +18,13 @@ impl Link {
         Self { path: path.to_owned(), query: Vec::new() }
     }
 
-    /// Takes the path of a request. With two leading slashes, it would name another host.
+    /// Creates a link from the path of a request. Extra leading slashes are removed, because with
+    /// two the link would name another host.
     pub fn of_request(path: &str) -> Self {
         Self { path: format!("/{}", path.trim_start_matches(['/', '\\'])), query: Vec::new() }
     }
 
-    /// Takes a key's id, ARN or alias.
+    /// Returns the link to a key, given its id, ARN or alias.
     pub fn key(name: &str) -> Self {
         Self::to("/keys").then(name)
     }

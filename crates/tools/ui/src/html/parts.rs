@@ -159,13 +159,13 @@ pub(crate) fn filters(list: &Link, fields: Markup) -> Markup {
     }
 }
 
-/// How a part of a page goes on by itself.
+/// How a part of a page updates itself after it has loaded.
 pub(crate) enum Follow {
     /// The part is complete.
     Nothing,
     /// After these milliseconds, the same part of this address replaces it.
     Refresh(Link, u32),
-    /// The same at once, but the rows that its table has so far stay.
+    /// The same part of this address replaces it at once, but the rows already in its table stay.
     MoreRows(Link),
 }
 

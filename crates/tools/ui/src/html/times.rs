@@ -22,17 +22,17 @@ pub(crate) fn date_time(ms: i64) -> OffsetDateTime {
     OffsetDateTime::from_unix_timestamp(ms.div_euclid(1000)).unwrap_or(OffsetDateTime::UNIX_EPOCH)
 }
 
-/// As in `2026-12-27T10:31:05Z`.
+/// Formats a time as in `2026-12-27T10:31:05Z`.
 pub(crate) fn rfc3339(ms: i64) -> String {
     date_time(ms).format(&Rfc3339).unwrap_or_default()
 }
 
-/// As in `2026-12-27 10:31:05 UTC`.
+/// Formats a time as in `2026-12-27 10:31:05 UTC`.
 pub(crate) fn text(ms: i64) -> String {
     rfc3339(ms).replace('T', " ").replace('Z', " UTC")
 }
 
-/// As in `3 days`.
+/// Formats a duration as in `3 days`.
 pub(crate) fn period(ms: i64) -> String {
     let (count, unit) = match ms.saturating_abs() {
         ms if ms < MINUTE => (ms / 1000, "second"),

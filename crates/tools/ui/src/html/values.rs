@@ -10,7 +10,7 @@ pub(crate) fn text(string: &Value) -> &str {
     string.as_str().unwrap_or_default()
 }
 
-/// As in `12,345`.
+/// Formats a number as in `12,345`.
 pub(crate) fn number(value: u64) -> String {
     match value {
         0..1000 => value.to_string(),
@@ -18,7 +18,7 @@ pub(crate) fn number(value: u64) -> String {
     }
 }
 
-/// As in `1 key` and `2 keys`.
+/// Formats a count with its noun, as in `1 key` and `2 keys`.
 pub(crate) fn plural(count: u64, noun: &str) -> String {
     format!("{} {noun}{}", number(count), if count == 1 { "" } else { "s" })
 }

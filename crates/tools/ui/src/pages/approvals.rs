@@ -20,7 +20,7 @@ use crate::problem::Problem;
 use crate::reply::Outcome;
 use crate::visit::Visit;
 
-/// The Region returns five requests in a call.
+/// The maximum number of calls for one page. The Region returns five requests per call.
 const CALLS_PER_PAGE: usize = 10;
 const CALLS_FOR_OVERVIEW: usize = 4;
 const ROWS_IN_OVERVIEW: usize = 5;
@@ -39,7 +39,7 @@ const SUBJECTS: [&str; 9] = [
 ];
 
 struct Approval {
-    /// As ListApprovals returns it.
+    /// The request, as ListApprovals returns it.
     open: OpenRequest,
     /// The present alias of its key.
     alias: Option<String>,

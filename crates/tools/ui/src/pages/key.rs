@@ -23,7 +23,7 @@ use crate::html::{notice, prose, times, verbatim};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
-/// What the pages of a key call or offer.
+/// The actions that the pages of a key call or offer.
 const ACTIONS: [&str; 17] = [
     "kms:CancelKeyDeletion",
     "kms:CreateAlias",
@@ -62,16 +62,16 @@ pub(crate) struct Key {
     pub account: String,
     /// The id, or the ARN if a credential of the console is of another account. For calls and commands.
     pub reference: String,
-    /// As `SearchKeys` returns it. What the caller may not see is absent.
+    /// The key, as `SearchKeys` returns it. What the caller may not see is absent.
     pub row: FoundKey,
-    /// What the Region does not know about the last use.
+    /// The gaps in the Region's data about the key's last use.
     pub gaps: Vec<String>,
     /// What the console's user may do with the key.
     permissions: Result<Permissions, Problem>,
 }
 
 impl Key {
-    /// Takes an id, an ARN or an alias.
+    /// Loads a key by its id, ARN or alias.
     pub async fn load(visit: &Visit, name: &str) -> Result<Self, Problem> {
         let user = visit.user();
         // Each account has its own aliases.

@@ -47,7 +47,7 @@ impl Cluster {
         set.await
     }
 
-    /// Needs a job that runs meanwhile.
+    /// Enables the backup rule. A backup job must be running meanwhile.
     pub(super) async fn enable_backup_rule(&self) -> Result<(), String> {
         let mut result = Ok(());
         for _ in 0..20 {

@@ -35,7 +35,7 @@ pub(super) struct BackupStore {
 }
 
 impl BackupStore {
-    /// Each object is the index of its snapshot.
+    /// Returns a catalog in which each object is the index of its snapshot.
     pub fn catalog(&self) -> Catalog<usize> {
         let listed = self.snapshots.iter().enumerate().map(|(object, (header, _))| Listed {
             object,

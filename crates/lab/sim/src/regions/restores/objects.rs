@@ -133,7 +133,7 @@ impl Operator {
         let known = (count > 0).then(|| self.oracle.objects[self.rng.index(count)].clone());
         let known = known.filter(|_| count == OBJECTS_MAX || self.rng.permille(600));
         let key = known.as_ref().map_or_else(|| self.rng.pick(&self.oracle.keys), |it| it.key);
-        // After a promotion, two Regions can take themselves for the primary's.
+        // After a promotion, two Regions can both believe that they have the primary key.
         let at =
             self.home_of(key).filter(|_| self.rng.permille(700)).unwrap_or(self.rng.index(REGIONS));
         let (name, seen) = (regions.name(at), &mut self.oracle.seen[at].objects);

@@ -58,7 +58,7 @@ pub(super) struct Oracle {
     /// Keys that were unwanted when a waiting period passed, and so were deleted on purpose.
     pub given_up: BTreeSet<KeyId>,
     pub objects: Vec<Object>,
-    /// Those that a client has tried to destroy.
+    /// The objects that a client has tried to destroy.
     pub destroyed: BTreeSet<Object>,
     pub seen: [Seen; REGIONS],
 }

@@ -206,7 +206,8 @@ impl Operator {
             })
         };
         while !serves() {
-            // It has heard of its copy before it had a leader. The operator keeps the original.
+            // The node has heard of its copy before it had a leader. The operator keeps the
+            // original.
             if self.copies[at].is_some() && cluster.rejection(0).is_some() {
                 self.stop_copy(at);
                 sleep(WRITTEN_WITHIN).await;

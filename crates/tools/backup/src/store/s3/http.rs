@@ -47,7 +47,8 @@ pub(super) struct Upload {
     file: Arc<File>,
     pub(super) bytes: u64,
     pub(super) sha256: String,
-    /// In base64. A bucket with Object Lock demands a checksum, and all stores know this one.
+    /// The body's MD5, in base64. A bucket with Object Lock demands a checksum, and all stores
+    /// support this one.
     md5: String,
 }
 
@@ -66,7 +67,8 @@ pub(super) struct Request<'a> {
 pub(super) enum Sink<'a> {
     Memory(u64),
     File(&'a File, u64),
-    /// Memory, for only so many bytes. A store may ignore a range, and send more.
+    /// Memory, which keeps only this many bytes from the start. A store may ignore a range, and
+    /// send more.
     Start(u64),
 }
 
@@ -75,7 +77,7 @@ pub(super) enum Error {
     Network(String),
     Certificate(String),
     Rejected(StatusCode, Rejection),
-    /// The response is not S3's.
+    /// The response is not a valid S3 response.
     Invalid(String),
     Disk(io::Error),
 }

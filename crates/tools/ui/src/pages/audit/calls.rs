@@ -1,4 +1,4 @@
-//! The caller of the searches and the verification.
+//! Provides the operator that makes the calls of the searches and the verification.
 
 use std::sync::Arc;
 

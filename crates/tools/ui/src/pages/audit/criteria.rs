@@ -1,4 +1,4 @@
-//! What the parameters of the address ask for.
+//! The search criteria in the URL's query parameters.
 
 use keyward_api::actions::{calls, parameters as p};
 use keyward_audit::{CallOutcome, Filter, Order};
@@ -110,7 +110,8 @@ impl Criteria {
     }
 }
 
-/// Whoever names an operation wants to see it.
+/// Returns whether read-only calls may be hidden. A filter that names an operation or an
+/// unsuccessful outcome shows them.
 pub(super) fn can_hide_reads(filter: &Filter) -> bool {
     filter.name.is_none() && filter.outcome.is_none_or(|it| it == CallOutcome::Success)
 }
@@ -188,7 +189,8 @@ fn principal_arn(given: &str, own: &str) -> Result<String, Problem> {
     }
 }
 
-/// An alias belongs to an account, and the user's can be another than the operator's.
+/// Resolves an alias to its key. An alias belongs to an account, and the user's account can differ
+/// from the operator's.
 async fn key_of_alias(visit: &Visit, alias: &str) -> Result<String, Problem> {
     let account = visit.user().ok().and_then(|user| account_of(user.arn()));
     let account = account.filter(|_| !alias.starts_with("arn:"));

@@ -27,7 +27,7 @@ pub(super) struct Notes {
     pub troubles: BTreeMap<NodeId, Trouble>,
     /// The time of the page's last row so far.
     pub oldest: Option<i64>,
-    /// `None` until the page has all its rows.
+    /// The check of each node. `None` until the page has all its rows.
     checks: Option<BTreeMap<NodeId, Check>>,
 }
 

@@ -77,7 +77,7 @@ pub(super) fn place(text: &str) -> Option<(NodeId, u64)> {
     node.parse().ok().zip(sequence.parse().ok())
 }
 
-/// How long one response works.
+/// The time that one response may spend on searching.
 #[derive(Clone, Copy)]
 pub(super) struct Budget {
     began: Duration,
@@ -143,7 +143,7 @@ impl Trouble {
 #[derive(Default)]
 struct Trail {
     node: NodeId,
-    /// Found, and not shown yet.
+    /// The rows that were found, but not shown yet.
     rows: VecDeque<Row>,
     /// The end of the records that were not read. `None` before the first page, and 0 after the last.
     unread: Option<u64>,

@@ -88,7 +88,7 @@ fn verdict(results: &[NodeResult]) -> (Tone, &'static str, String) {
     }
 }
 
-/// The line that both pages have.
+/// Returns the summary line that both the list and the verification page show.
 pub(super) fn summary(visit: &Visit, state: &State) -> Markup {
     // The list takes this line from the other page, so the style sheet hides the link there.
     let more = html! { a.more href=(ADDRESS) { "Details" } };

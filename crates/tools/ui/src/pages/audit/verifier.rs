@@ -26,14 +26,14 @@ const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone)]
 pub(super) enum State {
-    /// With the share of the records that were read.
+    /// The verification is running. The value is the fraction of the records that it has read.
     Running(f64),
     Done(Arc<Report>),
     Failed(Problem),
 }
 
 pub(super) struct Report {
-    /// In the Region's time. Later records are not covered.
+    /// When the verification began, in Region time. Later records are not covered.
     pub began: i64,
     pub took_ms: i64,
     pub results: Vec<NodeResult>,
@@ -46,7 +46,7 @@ pub(super) struct Verifier {
     searches: AtomicUsize,
 }
 
-/// Holds back the verification while it exists.
+/// A guard that pauses the verification while a search runs.
 pub(super) struct Searching<'a>(&'a AtomicUsize);
 
 impl Drop for Searching<'_> {

@@ -22,9 +22,9 @@ const GAPS_MAX: usize = 20;
 /// A period that ends now. Its last step has only begun.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct Period {
-    /// As in the address.
+    /// The period's id in the URL.
     pub id: &'static str,
-    /// As in `24 hours`.
+    /// The period's display name, such as `24 hours`.
     pub name: &'static str,
     step: i64,
     steps: i64,
@@ -116,7 +116,7 @@ pub(crate) fn gaps(report: &Report) -> Markup {
 /// The usage of a period, step by step.
 pub(crate) struct Usage {
     pub period: Period,
-    /// Its rows are hours. It has the `total`, too.
+    /// The usage report, with a row for each hour and the `total`.
     pub report: Report,
     since: i64,
 }

@@ -17,7 +17,7 @@ const SID_BYTES_MAX: usize = 64;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Source<'a> {
     Key,
-    /// With the name of the role.
+    /// The trust policy of the role with this name.
     Trust(&'a str),
     Inline(&'a str, Holder<'a>),
     Managed(&'a str),
@@ -45,7 +45,7 @@ pub(crate) struct Located<'a> {
     pub is_for_account: bool,
 }
 
-/// A sentence, and what it rests on.
+/// A finding's text, and the structured evidence behind it.
 #[derive(Clone, PartialEq, Eq)]
 pub(crate) struct Finding<'a> {
     pub text: &'a str,

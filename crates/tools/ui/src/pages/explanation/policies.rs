@@ -36,7 +36,7 @@ pub(crate) struct Decision<'a> {
 /// A policy as it is now.
 struct Document {
     text: String,
-    /// How to change it.
+    /// Instructions for changing the policy.
     change: Markup,
 }
 
@@ -261,7 +261,7 @@ fn managed_arn<'a>(entity: &'a Entity, name: &str) -> Result<&'a str, Problem> {
     }
 }
 
-/// The link to the editor leads to `statement`.
+/// Loads a key's policy. Its link to the editor leads to `statement`.
 async fn key_policy(
     visit: &Visit,
     arn: &str,

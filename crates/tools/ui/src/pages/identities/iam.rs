@@ -50,7 +50,7 @@ pub(crate) struct Holder<'a> {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Held {
     pub name: String,
-    /// An inline policy has none.
+    /// The policy's ARN. An inline policy has none.
     pub arn: Option<String>,
     /// The group through which it applies.
     pub group: Option<String>,
@@ -64,18 +64,18 @@ pub(crate) struct Entity {
     /// How many linked Regions have another principal with this ARN.
     pub namesakes: usize,
     pub policies: Vec<Held>,
-    /// Why it may have further policies.
+    /// Why the list of the entity's policies may be incomplete.
     pub incomplete: Option<Problem>,
 }
 
 impl<'a> Holder<'a> {
-    /// Takes `user`, `group` or `role`.
+    /// Creates a holder. `kind` is `user`, `group` or `role`.
     pub fn new(kind: &str, name: &'a str) -> Option<Self> {
         let kind = ["User", "Group", "Role"].into_iter().find(|it| it.to_lowercase() == kind)?;
         Some(Self { kind, name })
     }
 
-    /// Takes the ARN of a user, a role, or a role's session.
+    /// Returns the holder for the ARN of a user, a role, or a role's session.
     pub fn of(arn: &'a str) -> Option<Self> {
         match short_name(arn).split_once('/')? {
             ("assumed-role", path) => Self::new("role", path.split('/').next()?),
@@ -83,7 +83,7 @@ impl<'a> Holder<'a> {
         }
     }
 
-    /// As in `user/ada`.
+    /// Returns a name such as `user/ada`.
     pub fn short_name(self) -> String {
         format!("{}/{}", self.kind.to_lowercase(), self.name)
     }
@@ -104,7 +104,7 @@ impl<'a> Reader<'a> {
         self.actor.arn()
     }
 
-    /// Takes one of `ACTIONS`.
+    /// Fails if the reader may not take `action`, which must be one of `ACTIONS`.
     pub fn require(&self, action: &str) -> Result<(), Problem> {
         match self.permissions.of(action) {
             May::No(reason) => Err(Problem::not_allowed(reason).next(
@@ -121,7 +121,7 @@ impl<'a> Reader<'a> {
         account_of(arn).filter(|account| is_operator && account_of(self.arn()) != Some(account))
     }
 
-    /// Adds that account to a command.
+    /// Adds `--account` to a command, if an operator must name the account of `arn`.
     pub fn command(&self, arn: &str, command: Shell) -> Shell {
         command.option("--account", self.other_account(arn))
     }
@@ -162,7 +162,7 @@ impl<'a> Reader<'a> {
         Ok(held(&inline.policy_names, &attached.attached_policies, Some(name)))
     }
 
-    /// Takes an ARN, also that of a session, or a name such as `user/ada`.
+    /// Looks up an entity by its ARN, a session's ARN, or a name such as `user/ada`.
     pub async fn entity(&self, name: &str) -> Result<Entity, Problem> {
         // To look up one principal needs no permission.
         let found =

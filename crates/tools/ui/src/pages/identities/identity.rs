@@ -149,7 +149,7 @@ fn details(visit: &Visit, row: &FoundIdentity, uses: Option<&CertificateUses>) -
     }
 }
 
-/// Names a policy in the address.
+/// Returns the id of a policy in the page's URL.
 fn id_of(held: &Held) -> String {
     match (&held.arn, &held.group) {
         (Some(arn), _) => arn.clone(),

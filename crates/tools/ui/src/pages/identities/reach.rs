@@ -11,7 +11,7 @@ use crate::problem::Problem;
 
 const KEYS_MAX: usize = 50;
 
-/// `None` unless the principal is a user.
+/// Shows a user's access keys. Returns `None` unless the principal is a user.
 pub(super) async fn access_keys(reader: &Reader<'_>, arn: &str) -> Option<Result<Markup, Problem>> {
     let user = Holder::of(arn).filter(|holder| holder.kind == "User")?;
     let list = async {

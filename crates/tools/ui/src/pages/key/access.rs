@@ -20,7 +20,7 @@ use crate::visit::Visit;
 const ROWS: usize = 50;
 const SEARCH: &str = "search";
 const SHOW: &str = "show";
-/// Where the search for a page goes on, and how many rows the page already has.
+/// The query parameters that say where the search resumes, and how many rows the page already has.
 const FROM: &str = "_from";
 const FOUND: &str = "_found";
 const WHO_CAN: &str = "keyward:WhoCan";

@@ -29,7 +29,7 @@ pub(crate) enum Change {
 }
 
 struct Names {
-    /// The end of the form's address.
+    /// The last part of the form's URL path.
     path: &'static str,
     action: &'static str,
     button: &'static str,
@@ -122,7 +122,7 @@ impl Change {
         visit.form(&key.link().then(self.names().path), content)
     }
 
-    /// Returns what to tell the person.
+    /// Makes the change, and returns the message for the user.
     async fn make(self, visit: &Visit, key: &Key) -> Result<String, Problem> {
         let user = key.user_for(visit, self.names().action)?;
         let key_id = key.reference.clone();

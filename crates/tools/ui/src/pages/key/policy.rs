@@ -91,7 +91,7 @@ async fn may_analyze(visit: &Visit, key: &Key) -> (May, May) {
         let permissions = async { visit.analyst()?.permissions(key, &[action]).await }.await;
         permissions.map_or_else(|why| May::No(why.message().to_owned()), |all| all.of(action))
     };
-    // The lint of a document names no key.
+    // Linting a document involves no key, so that permission is checked without one.
     tokio::join!(ask(None, LINT), ask(Some(&key.arn), PREVIEW))
 }
 

@@ -1,4 +1,4 @@
-//! How the Region is, and what to do if something has failed.
+//! The Region's health, and what to do if something has failed.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
@@ -19,7 +19,7 @@ const REFRESH_MS: u32 = 5000;
 /// A page that stays open must not say "Healthy" for ever.
 const QUIET_REFRESH_MS: u32 = 60_000;
 
-/// Sets `is_down` if the Region serves no calls.
+/// Shows the Region's health. Sets `is_down` if the Region serves no calls.
 pub(super) async fn show(
     visit: &Visit,
     again: Link,

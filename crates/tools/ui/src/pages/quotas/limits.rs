@@ -22,7 +22,7 @@ const FIRST_REFRESH_MS: u32 = 1500;
 
 /// The rows that the address asks for.
 pub(super) struct Selection {
-    /// In lower case. A row has all of them.
+    /// The search words, in lower case. A row must contain all of them.
     words: Vec<String>,
     skipped: usize,
 }

@@ -9,7 +9,7 @@ use parking_lot::Mutex;
 
 /// The time between two samples of an open page, and the width of a step in a chart.
 pub(super) const STEP_MS: i64 = 5000;
-/// Charts begin with the fewest steps, and grow.
+/// The range of the number of steps in a chart. Charts begin with the fewest, and grow.
 const STEPS: Range<i64> = 12..60;
 /// A sample that follows sooner is dropped, since one burst would look like a high rate.
 const INTERVAL_MIN_MS: i64 = 1000;
@@ -150,7 +150,8 @@ mod tests {
 
     use super::*;
 
-    /// Takes the counters of nodes 0 and 1. A node without one does not respond.
+    /// Builds a response from the counters of nodes 0 and 1. A node without a counter does not
+    /// respond.
     fn response(admitted: [Option<u64>; 2]) -> GetQuotaUsageResponse {
         let node = |node_id: u64| {
             let admitted = admitted[node_id as usize]?;

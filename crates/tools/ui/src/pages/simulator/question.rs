@@ -21,7 +21,7 @@ pub(crate) struct Question<'a> {
 }
 
 impl<'a> Question<'a> {
-    /// Takes the member `Simulation` of an explanation.
+    /// Creates the question from the member `Simulation` of an explanation.
     pub fn of(simulation: &'a Simulation) -> Self {
         Self {
             principal: &simulation.principal,

@@ -37,7 +37,7 @@ fn lists(change: &AccessChange) -> [(&'static str, Tone, Vec<Chip<'_>>); 5] {
 }
 
 pub(super) struct Impact {
-    /// Those that lose access in use are first.
+    /// The changes of access. Principals that lose access which they use come first.
     changes: Vec<AccessChange>,
     /// The last response, without its changes.
     rest: Preview,
