@@ -85,7 +85,8 @@ async fn in_time<T, E: From<io::Error>>(
     Err(io::Error::from(io::ErrorKind::TimedOut).into())
 }
 
-/// A listener on `[::]` sees a client of IPv4 as `::ffff:10.0.0.1`.
+/// Converts an IPv4-mapped address to IPv4. A listener on `[::]` sees an IPv4 client as
+/// `::ffff:10.0.0.1`.
 fn canonical(address: SocketAddr) -> SocketAddr {
     SocketAddr::new(address.ip().to_canonical(), address.port())
 }

@@ -108,7 +108,8 @@ impl PeerInfo {
     }
 }
 
-/// Returns whether `own` accepts a key as that of `node`, or `None` if it needs a registration and has none.
+/// Returns whether `own` accepts `key` as the public key of `node`. Returns `None` if `own` checks
+/// node keys, has none on record for `node`, and is not still waiting to learn the members.
 pub(super) fn is_accepted(own: &Node<RealEnv>, node: NodeId, key: &[u8]) -> Option<bool> {
     if !own.checks_node_keys() {
         return Some(true);

@@ -76,7 +76,8 @@ impl HandshakeClock {
     }
 }
 
-/// Returns whether a certificate names an authority of the Region, and begins at a time that the Region has had.
+/// Returns whether a certificate names a current or former authority of the Region as its issuer,
+/// and became valid no later than the time of the Region's state. Verifies no signature.
 fn was_issued(node: &Node<RealEnv>, certificate: &X509Certificate<'_>) -> bool {
     let state = node.state();
     let former = state.former_authorities().get(&state.region_id()).into_iter().flatten();

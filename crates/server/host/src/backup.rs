@@ -96,7 +96,8 @@ impl StoreArgs {
     }
 }
 
-/// A misspelt variable would switch off retention unnoticed. It must not stop the backups.
+/// Warns about unknown `KEYWARD_BACKUP_` variables, since a misspelt one would switch off retention
+/// unnoticed. It is only a warning, so that backups continue.
 fn warn_of_unknown_variables() {
     let command = BackupCommand::augment_subcommands(clap::Command::new("backup"));
     let arguments = || command.get_subcommands().flat_map(clap::Command::get_arguments);

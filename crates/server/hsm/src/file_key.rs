@@ -33,7 +33,7 @@ const LAST_AT: usize = 11;
 /// The key of one file, and the number of the next chunk.
 pub(crate) struct FileKey {
     secret: Secret,
-    /// Reveals that the key has changed in memory.
+    /// SHA-256 of the key, to detect that the key was corrupted in memory.
     hash: [u8; SHA_256_BYTES],
     crypto: Arc<dyn CryptoProvider>,
     faults: Arc<Faults>,

@@ -14,7 +14,7 @@ use crate::config::Config;
 
 /// Room for a new segment and its ring, a compaction, and a snapshot.
 const RESERVE_BYTES: u64 = 512 << 20;
-/// A disk with more free space than so many reserves needs no ballast yet.
+/// Ballast is not needed yet on a disk whose free space exceeds this multiple of the reserve.
 const AMPLE_RESERVES: u64 = 16;
 const BALLAST: [&str; 2] = ["ballast-1", "ballast-2"];
 
@@ -25,7 +25,8 @@ struct Space {
 }
 
 impl Space {
-    /// The stores and the trail report a directory that cannot be used.
+    /// Returns `None` if the disk cannot be queried. Reporting an unusable directory is left to the
+    /// stores and the audit trail.
     fn of(directory: &Path, config: &Config) -> Option<Self> {
         let disk = statvfs(directory).ok()?;
         let [size, free] =

@@ -17,7 +17,8 @@ use crate::server::RunMode;
 
 /// The largest `node.drain_seconds`.
 pub const DRAIN_SECONDS_MAX: u32 = 600;
-/// The drain of a node that something checks. With its defaults, HAProxy notices after 6 s.
+/// The default drain time of a node that receives health checks. With its defaults, HAProxy notices
+/// an unready node after 6 s.
 const DRAIN_DEFAULT: Duration = Duration::from_secs(10);
 /// How long the calls in flight may take once the ports are closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -78,7 +78,8 @@ pub(crate) struct RegionTime {
     /// This node's wall clock minus its boot clock, when it last agreed with the Region.
     confirmed_offset_ms: AtomicI64,
     inner: Mutex<TermClocks>,
-    /// The milliseconds of each gap that the log lacks, by the boot clock at its end.
+    /// The gaps in Region time that are not in the log yet: the length of each in milliseconds,
+    /// keyed by the boot time at which it ended.
     pub(crate) new_gaps: Mutex<BTreeMap<Duration, i64>>,
 }
 

@@ -23,7 +23,8 @@ use crate::spec::{OpenedRoot, RootOptions};
 const DEVICE: &str = "/dev/tpmrm0";
 /// The size of the largest digest, which limits a TPM's passwords.
 const PASSWORD_BYTES_MAX: usize = 64;
-/// After unsealing, probes only read PCRs for this many times as long. Other programs need the TPM too.
+/// After an unseal, probes only read PCRs for this multiple of the time that the unseal took,
+/// because other programs need the TPM too.
 const REST_FACTOR: u32 = 20;
 const REST_MAX: Duration = Duration::from_secs(60);
 

@@ -21,7 +21,8 @@ pub(crate) struct Closing {
     pub(crate) kms: Arc<Kms<RealEnv>>,
     /// When the connection began or had its last response, in milliseconds of boot time.
     active_ms: AtomicU64,
-    /// A client that came during the drain would only come again after a GOAWAY.
+    /// Whether the connection was opened before the drain began. Only then does it get an early
+    /// GOAWAY, since a client that connected during the drain would just reconnect.
     began_before_drain: bool,
     go_away: Notify,
 }

@@ -18,7 +18,8 @@ pub(crate) const ACTION: &str = "AssumeRoleWithWebIdentity";
 /// The largest body that counts only against its address. Ordinary tokens fit, so no flood of large
 /// requests keeps them out.
 const SMALL_BODY_BYTES: usize = 8 * 1024;
-/// Larger bodies of all strangers share one client's memory. An address can use one of this many parts.
+/// The large bodies of all unauthenticated clients share the memory limit of one client. A single
+/// address can use one of this many equal parts of it.
 const PARTS: usize = 4;
 
 /// Returns whether a request with this head can be a call of the action.

@@ -232,7 +232,7 @@ fn encode(message: &KmsResponse) -> Bytes {
     frame.freeze()
 }
 
-/// Returns a response. `headers` only gives its memory.
+/// Builds a response. `headers` is passed only to reuse its allocation.
 fn response(
     mut headers: HeaderMap,
     result: Result<KmsResponse, KmsError>,

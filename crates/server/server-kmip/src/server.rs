@@ -24,7 +24,8 @@ const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client has to read why its connection ends.
 const LINGER: Duration = Duration::from_secs(1);
 const CERTIFICATE_INTERVAL: Duration = Duration::from_millis(250);
-/// A node that starts has no lease yet, which is not worth a warning.
+/// The interval between warnings that the port has no certificate. A starting node has no lease
+/// yet, which is not worth a warning.
 const WARNING_INTERVAL: Duration = Duration::from_secs(30);
 
 /// A server that is bound to its address and does not serve yet.

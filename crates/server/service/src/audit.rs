@@ -258,7 +258,8 @@ impl Audit {
     }
 }
 
-/// An event without a key concerns the Region.
+/// Returns the audience of a key's events, which is its account. An event without a key concerns
+/// the Region.
 fn owner_of(key_arn: &str) -> Audience {
     crate::resolve::account_in(key_arn).map(Audience::of).unwrap_or_default()
 }

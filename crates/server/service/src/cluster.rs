@@ -49,7 +49,8 @@ pub struct Cluster<E: NodeEnv> {
     disks: parking_lot::Mutex<Vec<crate::messages::DiskSpace>>,
     /// For how many rounds of housekeeping a change of the voters has been in progress.
     voters_change_rounds: AtomicU32,
-    /// Removals share this. Between their steps, a node that is still joining must not be added again.
+    /// Node removals hold this lock for reading, so that a node that is still joining is not added
+    /// again between the steps of its removal.
     removals: tokio::sync::RwLock<()>,
     eraser: std::sync::OnceLock<retirement::Eraser>,
     is_erased: std::sync::atomic::AtomicBool,

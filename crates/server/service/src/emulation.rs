@@ -73,7 +73,7 @@ pub fn merge_partitions(text: &mut String) {
     }
 }
 
-/// Does that for the policy and the principals of a request.
+/// Applies `merge_partitions` to the policy and the principals of a request.
 pub fn merge_partitions_of(request: &mut Request) {
     let texts = match request {
         Request::CreateKey(request) => [request.policy.as_mut(), None],

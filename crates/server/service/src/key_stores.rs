@@ -170,7 +170,8 @@ impl<E: NodeEnv> KeyStores<E> {
     }
 }
 
-/// A wrong PIN is the account's matter, and withdrawing a token from an account is an operator's decision.
+/// Returns whether a store's failure is due to its token. That excludes a wrong PIN, which the
+/// account must fix, and a token that an operator has withdrawn from the account.
 fn has_failed_for_its_token(state: &State, store: &KeyStore) -> bool {
     let hsm = store.cluster().and_then(|cluster| state.hsm(cluster));
     hsm.is_some_and(|hsm| hsm.accounts.contains(&store.account))

@@ -127,7 +127,8 @@ pub(crate) trait Kind<E: NodeEnv>: Send + Sync {
         permit: &Self::Permit,
     ) -> Result<Option<GuardedCall>, KmsError>;
 
-    /// Returns what tells the record of a permitted change which values that replaces.
+    /// Returns a function that finds the values which a permitted change replaces, for its audit
+    /// record.
     fn replacing(&self, attempt: &Attempt<'_, E>, permit: &Self::Permit) -> Option<Replacing<'_>>;
 
     fn execute(

@@ -32,7 +32,8 @@ impl Tx<'_, State> {
         }
     }
 
-    /// Tests stop here. A node in production must not, since all nodes would, and again at each start.
+    /// Checks an invariant, and panics in debug builds. A release build only reports a violation,
+    /// since a panic would stop every node, and again at each restart.
     fn ensure(&mut self, holds: bool, invariant: &'static str) {
         debug_assert!(holds, "an invariant is broken: {invariant}");
         if !holds {

@@ -63,7 +63,8 @@ pub(crate) fn may_match(trail: &TrailInner, filter: &Filter, first: u64, next: u
         && wanted_names(filter).all(|name| index.names.may_have(name))
 }
 
-/// A damaged segment has no index, so that every search reports it.
+/// Returns a segment's index, from memory, from its file or by scanning. A damaged segment has
+/// none, so that every search reports the damage.
 fn index_of(trail: &TrailInner, first: u64, next: u64) -> Option<Arc<SegmentIndex>> {
     let scanner = open_segment(&*trail.files, &trail.config.dir, first, Some(next)).ok()??;
     let version = scanner.file().version().ok()?;

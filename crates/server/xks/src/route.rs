@@ -16,7 +16,8 @@ use crate::response::invalid;
 
 /// The most connections to a proxy. Further requests wait.
 pub(crate) const CONNECTIONS_MAX: usize = 64;
-/// Without this, a distant proxy would never be reached, since a new connection takes three round trips.
+/// How long a connection may keep opening after its caller has given up, for use by a later
+/// request. Opening takes three round trips, so a distant proxy could otherwise never be reached.
 const OPEN_GRACE: Duration = Duration::from_secs(2);
 /// The largest body of a response.
 const RESPONSE_BYTES_MAX: usize = 32 << 10;

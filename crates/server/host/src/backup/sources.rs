@@ -54,7 +54,9 @@ impl StoreSource {
         })
     }
 
-    /// Returns whether a restore must report a snapshot without a standing as a loss.
+    /// Returns whether a snapshot may be the last one of a history: it is the newest, or the
+    /// manifest lists it as kept. If its history is unknown, a restore must then report it as a
+    /// loss.
     pub fn may_be_an_end(&self, snapshot: &Snapshot) -> bool {
         let kept = self.contents.manifest.as_ref().map(|manifest| &manifest.kept);
         kept.is_some_and(|kept| kept.contains(&snapshot.object.object.name))

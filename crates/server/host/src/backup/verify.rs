@@ -234,7 +234,8 @@ struct Authorities<'a> {
 }
 
 impl Authorities<'_> {
-    /// Older snapshots can be from before the removal of a node, which replaces the authority.
+    /// Checks a snapshot's signature, and returns a label for the authority that signed it. An
+    /// older snapshot may have a former authority, because removing a node replaces the authority.
     fn signer(
         &self,
         header: &Header,

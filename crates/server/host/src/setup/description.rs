@@ -75,7 +75,8 @@ impl From<Wrong> for Failure {
     }
 }
 
-/// These names go into the files of other programs, and into names of files.
+/// Returns whether `text` is an IP address or a DNS name. The check is strict, because hosts end up
+/// in file names and in the configuration of other programs.
 fn is_host(text: &str) -> bool {
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())

@@ -53,7 +53,7 @@ impl Directory {
         self.path.join(name)
     }
 
-    /// The CA file exists from the founding on.
+    /// Returns whether the Region has been founded, which is when the CA file is written.
     pub fn is_founded(&self) -> bool {
         self.file(CA).exists()
     }

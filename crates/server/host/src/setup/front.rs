@@ -75,7 +75,8 @@ fn balancer_sections(front: IpAddr, nodes: &[IpAddr], config: &Config) -> String
     text
 }
 
-/// Keyward has one block in HAProxy's file. The rest is the operator's.
+/// Plans Keyward's block in HAProxy's configuration file. The rest of the file belongs to the
+/// operator.
 fn balancer(plan: &mut Plan, description: &Description, config: &Config) -> Result<(), Failure> {
     let present = plan.read(HAPROXY_FILE)?.unwrap_or_default();
     let parts =

@@ -37,7 +37,8 @@ enum Step {
     },
     Remove,
     Directory(Access),
-    /// Exists while a unit has not read its new files, so that a run which failed is completed by the next.
+    /// Creates or removes a marker file, which exists while a unit has not loaded its new files. It
+    /// lets the next run complete one that failed.
     Marker {
         exists: bool,
     },
@@ -147,7 +148,8 @@ impl Plan {
         }
     }
 
-    /// Writes a file with a stamp. `is_free` says whether one without a stamp may go.
+    /// Writes a file with a stamp. If `is_free`, an existing file without a valid stamp is replaced
+    /// even without `--overwrite`.
     pub fn write_stamped(
         &mut self,
         path: &str,
@@ -174,7 +176,8 @@ impl Plan {
         }
     }
 
-    /// Ends the files of a unit. Returns whether it has yet to read them.
+    /// Marks the end of a unit's file changes in the plan. Returns whether the unit has changed
+    /// files to load, from this run or an earlier one.
     pub fn has_news_for(&mut self, unit: &str) -> bool {
         let (marker, begins) = (marker_of(unit), self.unit_begins);
         let has_changes = self.changes.len() > begins;
@@ -210,7 +213,8 @@ impl Plan {
         Ok(self.has_services() && systemd::unit("is-active", unit)?)
     }
 
-    /// Lets a unit run, now and after each boot. With news, one that runs gets the command `verb`.
+    /// Enables a unit and makes sure that it runs. If it is already running and `has_news` says
+    /// that its files have changed, it gets the `systemctl` command `verb`.
     pub fn keep_running(
         &mut self,
         unit: &str,

@@ -155,7 +155,8 @@ pub fn effective(description: &Description, host: &str) -> Result<Flat, String> 
     Ok(flatten(&config(description, host)?.to_table()?))
 }
 
-/// Returns the place of the value without which the configuration no longer has this error.
+/// Returns the path of the setting that causes the error `why`, found by removing one setting at a
+/// time.
 fn culprit(description: &Description, host: &str, why: &str) -> String {
     let is_gone = |other: &Description| config(other, host).err().is_none_or(|it| it != why);
     let flat = flatten(&description.settings);

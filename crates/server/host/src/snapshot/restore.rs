@@ -116,7 +116,7 @@ pub struct StoreContents {
     pub trails: Vec<Vec<StoredTrail>>,
     /// Where times had to stand in for the lineage.
     pub guesses: Vec<String>,
-    /// Why snapshots could not be read whose history is unknown.
+    /// The read errors of snapshots whose history is unknown.
     pub unread_snapshots: Vec<String>,
 }
 

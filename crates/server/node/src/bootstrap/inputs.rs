@@ -16,7 +16,8 @@ use crate::config::Config;
 
 /// The length of the secret, in bytes. Whoever sees one message can guess offline.
 const SECRET_BYTES: RangeInclusive<usize> = 32..=1024;
-/// Random hexadecimal digits of the shortest length almost never have fewer different ones.
+/// The minimum number of distinct bytes in the secret. Even the shortest random hexadecimal secret
+/// almost never has fewer.
 const SECRET_SYMBOLS_MIN: usize = 6;
 
 /// Reads the secret. Returns `None` if there is no such file, or it is empty.

@@ -18,7 +18,7 @@ use super::{BootstrapSection, inputs};
 pub enum Role {
     /// The node has no certificate yet.
     Waiting(Arc<Waiting>),
-    /// It runs.
+    /// The node has its certificate and is running.
     Member {
         /// The admissions of the other peers, if this node is the founder.
         admissions: Vec<(Key, Admission)>,

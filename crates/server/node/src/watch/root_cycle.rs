@@ -10,7 +10,8 @@ use super::alarm::{Alarm, Line, REPEAT_FAULT, Timing};
 
 const TIMING: Timing = Timing { delay: Duration::ZERO, repeat: REPEAT_FAULT };
 
-/// `interval` is that of the probes, with which a root learns what it needs.
+/// Warns while this Region's roots depend on the Region itself. `interval` is the interval of the
+/// root probes, through which a root learns its dependencies.
 pub async fn watch(kms: Arc<Kms<RealEnv>>, interval: Duration) {
     let mut alarm = Alarm::default();
     while !kms.node().is_stopped() {

@@ -92,7 +92,8 @@ impl Process {
         !matches!(self.child.lock().try_wait(), Ok(None))
     }
 
-    /// Does not wait for long, because a device's driver can hold even a killed process.
+    /// Waits for the process to exit, but only briefly: a device driver can keep even a killed
+    /// process from exiting.
     fn await_exit(&self) {
         for _ in 0..EXIT_TIME.as_millis() / EXIT_POLL.as_millis() {
             if self.has_exited() {

@@ -14,7 +14,8 @@ use super::rsa::{self, RsaKey, RsaUse};
 use crate::module::{Mechanism, ObjectHandle, Session};
 
 const ID_BYTES: usize = 16;
-/// Begins the id of each RSA root. An AES key can be given any id, so it must not have such a one.
+/// The prefix of every RSA root's id. An AES key can be given any id, so one with this prefix is
+/// rejected.
 const RSA_MARKER: &[u8] = b"rsa1";
 const ID_LABEL: &[u8] = b"keyward pkcs11 rsa root v1";
 /// Follows the root's label in the label of its signing key. NetHSM's module takes only letters and

@@ -114,7 +114,7 @@ pub fn probe_token(
     })?
 }
 
-/// Some tokens pad their texts with zeros instead of blanks.
+/// Strips trailing padding. Some tokens pad their strings with NUL bytes instead of spaces.
 fn unpadded(text: &str) -> String {
     text.trim_end_matches(['\0', ' ']).to_owned()
 }

@@ -41,7 +41,8 @@ pub(super) struct TokenConnector {
     notes: TokenNotes,
     /// The id of the root, once it is known.
     id: Mutex<Option<RootId>>,
-    /// The token of the last session. No store gets it between two sessions.
+    /// The claim on the token of the last session. It is kept between sessions, so that no custom
+    /// key store can take the token.
     claim: Mutex<Option<TokenClaim>>,
     pub(super) arena: Arc<Arena>,
     pub(super) entropy: Arc<dyn Entropy>,
@@ -83,7 +84,8 @@ impl TokenConnector {
         })
     }
 
-    /// The requirement ends once the root is open: it must not keep a node from reconnecting.
+    /// Returns whether the root must remain usable by the earlier release. This applies only until
+    /// the root is first opened, so that it never keeps a node from reconnecting.
     fn must_be_reversible(&self) -> bool {
         self.reversible && !self.was_open()
     }

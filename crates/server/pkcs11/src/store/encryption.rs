@@ -12,7 +12,8 @@ use super::worker::Worker;
 use crate::gcm;
 use crate::module::{Error, ObjectHandle};
 
-/// A ciphertext is invalid if it fails this often as a forged one does, while the key passes a test after each failure.
+/// The number of attempts to decrypt. A ciphertext counts as invalid if every attempt fails like a
+/// forgery, although the key passes a test after each failure.
 const DECRYPT_ATTEMPTS: usize = 6;
 /// After a token has rejected a valid ciphertext as if it were forged, its general errors do not
 /// count as evidence of forgery for this long.

@@ -49,7 +49,8 @@ fn logged_in(who: &str) -> StoreError {
     StoreError::new(Fault::LoggedIn, detail)
 }
 
-/// Many modules do not initialize without their device, or SoftHSM without its directory.
+/// Reports a module that fails to initialize as an absent token. Many modules do not initialize
+/// without their device, nor does SoftHSM without its directory.
 pub(super) fn not_initialized(cause: &dyn std::fmt::Display) -> StoreError {
     let detail = format!(
         "the token is absent, since its module does not initialize: check the device and the \

@@ -85,7 +85,8 @@ impl Worker<'_> {
         })
     }
 
-    /// Ends the login if the token has ended it. The loss of one session must not fail the calls of the others.
+    /// Handles an error that suggests a lost login. If a new session is still logged in, only this
+    /// session is replaced, so that calls in other sessions do not fail. Otherwise ends the login.
     fn noted(&self, error: StoreError) -> StoreError {
         if !matches!(error.fault, Fault::LoggedOut | Fault::Unreachable) {
             return error;

@@ -20,7 +20,8 @@ impl<E: NodeEnv> Node<E> {
         self.expects_members.load(Ordering::Acquire) && !self.state().has_admitted(self.id())
     }
 
-    /// Returns whether a certificate alone proves no node to this one.
+    /// Returns whether this node also checks the public key of a peer, instead of trusting its
+    /// certificate alone.
     #[must_use]
     pub fn checks_node_keys(&self) -> bool {
         self.expects_members() || self.state().checks_node_keys(self.id())

@@ -54,7 +54,7 @@ pub(super) struct Intact {
     sequence: Option<u64>,
 }
 
-/// A batch begins with the sequence number of its first change.
+/// Returns the sequence number of a write batch's first change, which is in its first 8 bytes.
 fn sequence(data: &[u8]) -> Option<u64> {
     data.first_chunk().copied().map(u64::from_le_bytes)
 }

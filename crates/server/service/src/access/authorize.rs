@@ -273,7 +273,7 @@ impl<'a> Check<'a> {
         }
     }
 
-    /// Decides, and adds only the work to `decisions`.
+    /// Makes the decision. Charges its work to `decisions`, but records no reasons there.
     pub(crate) fn decide(&self, decisions: &Decisions) -> Result<Result<(), Refusal>, KmsError> {
         self.within_budget(decisions, |budget| self.verdict(budget).map(drop))
     }

@@ -77,7 +77,8 @@ struct Viewer<'a> {
     is_operator: bool,
     lists_users: bool,
     lists_roles: bool,
-    /// A simulation tells whether a principal exists, and whether it is enabled.
+    /// Whether the caller may call SimulateRequest, which reveals whether a principal exists and
+    /// whether it is enabled.
     simulates: bool,
 }
 

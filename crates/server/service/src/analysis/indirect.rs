@@ -40,7 +40,7 @@ pub(super) struct Roles<'a> {
     analysis: &'a Analysis,
     /// All enabled principals, and the stranger, who stands for all other accounts.
     pub(super) all: Vec<Requester<'a>>,
-    /// The places in `all` of those who can assume a role in one step.
+    /// For each role, the indexes in `all` of the principals that can assume it directly.
     direct: RefCell<BTreeMap<*const Entity, Vec<usize>>>,
 }
 

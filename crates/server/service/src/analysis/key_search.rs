@@ -73,7 +73,8 @@ impl<E: NodeEnv> Analyses<E> {
     }
 }
 
-/// Any call tells whether the caller's own account has a key. For others, only DescribeKey does.
+/// Resolves the key that the request names. Any call reveals whether a key exists in the caller's
+/// own account, but a key of another account requires permission for DescribeKey.
 fn named_key<'a>(viewer: &'a Viewer<'a>, text: &str) -> Result<View<'a>, KmsError> {
     let ctx = viewer.ctx;
     if ctx.request.get(p::Marker).is_some() {

@@ -27,7 +27,8 @@ use crate::keys::Keys;
 
 /// The most names in a list.
 const NAMES_MAX: usize = 200;
-/// For this many roles of a policy, the assumers are searched even on a slow node.
+/// The principals that can assume a role are always searched for this many roles of a policy, even
+/// if the time is up.
 const ROLES_MIN: usize = 5;
 
 impl<E: NodeEnv> Analyses<E> {

@@ -115,7 +115,8 @@ impl Tables {
 struct Subject<'a> {
     requester: Requester<'a>,
     is_ordinary: bool,
-    /// The place of its name. A subject without access gets none, and so stays unknown.
+    /// The index of the subject's name. A subject without access gets none, so its name is not
+    /// revealed.
     place: Option<usize>,
 }
 

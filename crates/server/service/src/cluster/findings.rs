@@ -76,7 +76,7 @@ struct Lag {
 }
 
 impl Lag {
-    /// Returns whether the present piece, or the one before it, has waited for too long.
+    /// Returns whether the current work item, or the previous one, has waited for too long.
     fn is_late(&mut self, done: u64, due: u64, now: Duration) -> bool {
         let is_late = self.goal.is_some_and(|(_, since)| now > since + LAG_MAX);
         if self.goal.is_none_or(|(goal, _)| goal <= done) {

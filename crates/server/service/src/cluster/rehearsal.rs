@@ -128,7 +128,8 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    /// Starts from the stored token, because a key in the HSM's cache proves nothing about it.
+    /// Tests one key material. Unseals it from the stored token, because a key in the HSM's cache
+    /// proves nothing about that token.
     async fn test_material(
         &self,
         state: &State,

@@ -146,7 +146,8 @@ impl<E: NodeEnv> Cluster<E> {
         Ok(())
     }
 
-    /// No member responds to a retired node, so its status would say that the Region is down.
+    /// Fails if this node has retired. No member responds to a retired node, so its status would
+    /// wrongly report the Region as down.
     pub(super) fn check_not_retired(&self) -> Result<(), KmsError> {
         if self.is_erased.load(Ordering::Relaxed) {
             let why = "this node has retired: use the address of another one";

@@ -119,7 +119,8 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    /// Asks no root, so that a pass causes no load on one.
+    /// Checks that a material's sealed token opens. Uses only domain keys that are already open, so
+    /// that a pass puts no load on a root.
     async fn open_material(&self, key: KeyId, material: KeyMaterialId) -> Result<(), Flaw> {
         let token = self.host.node.token(material).await;
         let state = self.host.node.state();

@@ -13,7 +13,7 @@ pub(super) type WorkKind = (&'static str, &'static str);
 
 /// The cost of work that has not been measured yet.
 const FIRST_COST: Duration = Duration::from_millis(2);
-/// A caller that leaves sooner was cancelled, and has not run out of patience.
+/// A caller that leaves after a shorter wait counts as cancelled, not as timed out.
 const PATIENCE_MIN: Duration = Duration::from_millis(250);
 /// How long the time after which one caller gave up is used as the timeout of its whole account.
 const PATIENCE_KEPT: Duration = Duration::from_secs(30);

@@ -196,7 +196,8 @@ impl<E: NodeEnv> Host<E> {
         current().map_or_else(|| self.random(), |invocation| derive(&invocation.id, "nonce"))
     }
 
-    /// Returns a public id. It is drawn in halves, since the simulator treats 32 bytes as a key.
+    /// Returns random bytes for a public id. They are drawn 16 at a time, since the simulator
+    /// treats a draw of 32 bytes as a key.
     pub(super) fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         bytes.chunks_mut(16).for_each(|half| self.entropy.fill(half));

@@ -150,7 +150,7 @@ fn active_key<'a>(state: &'a State, id: &str) -> Option<&'a AccessKey> {
     state.access_key(id).map(|key| &**key).filter(|key| key.active)
 }
 
-/// The request names only an id, and the record must say whose access key that is.
+/// Adds the access key's owner to the audit record, since the request names only the key's id.
 fn record_owner(call: &OperatorCall, id: &str) {
     *call.issued.lock() =
         call.state.access_key(id).map(|key| ("principalArn", key.principal.to_string()));

@@ -80,7 +80,8 @@ impl<E: NodeEnv> Identities<E> {
         self.list_change(requester, name, resource, details.collect(), deadline).await
     }
 
-    /// The entry precedes the change, so that no change is missing from the list.
+    /// Adds an entry to the list of changes made with break-glass. It is written before the change,
+    /// so that no change is missing from the list.
     async fn list_change(
         &self,
         requester: &Requester<'_>,

@@ -96,7 +96,8 @@ impl Slot {
         begins
     }
 
-    /// The first fetch has found its caller's key. So it does not count as one for an unknown key.
+    /// Allows another on-demand fetch at once. The first fetch found its caller's key, so it does
+    /// not count against the rate limit on fetches for unknown keys.
     pub(super) fn forgive_first_fetch(&mut self) {
         self.next_on_demand = Duration::ZERO;
     }

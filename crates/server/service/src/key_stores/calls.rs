@@ -368,7 +368,8 @@ impl<E: NodeEnv> KeyStores<E> {
     }
 }
 
-/// Only Decrypt has a ciphertext that the store could reject.
+/// Turns `InvalidCiphertext` into `InvalidResponse`, for calls other than Decrypt. They have no
+/// ciphertext that the store could reject.
 fn not_of_a_ciphertext(error: StoreError) -> StoreError {
     match error.fault {
         Fault::InvalidCiphertext => StoreError { fault: Fault::InvalidResponse, ..error },

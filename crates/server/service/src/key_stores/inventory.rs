@@ -43,7 +43,8 @@ pub(super) struct Inventory {
     /// The earliest time at which the next inventory may begin.
     pub(super) rests_until: Duration,
     is_running: bool,
-    /// Whether one has skipped its rest since the last that succeeded.
+    /// Whether a failed inventory was already retried without the usual pause since the last
+    /// success.
     was_retried: bool,
 }
 
@@ -61,7 +62,8 @@ impl Inventory {
     }
 }
 
-/// A key that was created or destroyed while the token was listed is in one of the two states.
+/// Compares a token's keys with the states before and after the listing. Both are needed, because a
+/// key may be created or destroyed during the listing.
 fn compare(store: &KeyStore, listed: Vec<TokenKey>, [before, after]: [&State; 2]) -> Differences {
     let (Some(cluster), Some(facts)) = (store.cluster(), &after.region) else {
         return Differences::default();

@@ -25,7 +25,8 @@ use crate::messages::{AppRequest, AppResponse};
 /// The number of maps, each with its own lock. So calls with different keys rarely wait for each
 /// other.
 const SHARDS: usize = 64;
-/// Fewer than uses of keys, because the id of an object can be long.
+/// The most object uses in one command. It is lower than the limit for keys, because object ids can
+/// be long.
 const OBJECT_USES_PER_COMMAND: usize = USES_PER_COMMAND / 4;
 /// Time between two reports.
 const REPORT_INTERVAL: Duration = Duration::from_secs(60);

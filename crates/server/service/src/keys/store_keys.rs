@@ -167,7 +167,8 @@ impl<E: NodeEnv> Keys<E> {
         checked.map_err(|failure| failure.of_creation(store.id, store.store_type()))
     }
 
-    /// The state lists the key before the token has it, so that a crash leaves nothing behind.
+    /// Creates a key in a token. The intent is recorded in the state first, so that a crash leaves
+    /// no untracked key in the token.
     async fn create_in_token(
         &self,
         ctx: &CallContext<'_>,

@@ -172,7 +172,8 @@ impl<E: NodeEnv> RegionLinks<E> {
         Ok(())
     }
 
-    /// A trail that takes no records must not hold back a revocation, so it gets them later.
+    /// Writes audit records for identity changes. If the trail cannot be written, the records are
+    /// deferred, so that a revocation is never held back.
     async fn record_identities(&self, changes: &[IdentityChange]) {
         const NAME: &str = "SynchronizeIdentity";
         let (audit, env) = (&self.host.audit, self.host.env());

@@ -125,7 +125,8 @@ impl<E: NodeEnv> RegionLinks<E> {
         })
     }
 
-    /// The lease may have expired while the material was being sealed.
+    /// Returns the exported material only if this node still has its lease, which may have expired
+    /// during the sealing.
     fn if_still_serving(&self, exported: Result<RegionResponse, KmsError>) -> RegionResponse {
         match exported {
             Ok(_) if !self.host.node.still_serving() => {

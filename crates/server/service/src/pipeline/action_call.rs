@@ -112,7 +112,8 @@ impl<E: NodeEnv> Kind<E> for ActionCall<'_> {
         self.request.validate()
     }
 
-    /// New credentials end with the credential that obtained them, so only that one gets them again.
+    /// An action that returns new credentials includes the caller's credential in its digest. They
+    /// expire with that credential, so only a retry with the same one gets them again.
     fn invocation(&self) -> Option<(InvocationId, [u8; 32])> {
         let credential = (self.request.action.guards.retry == Retry::SameCredentials)
             .then_some(&self.caller.serial[..]);

@@ -67,7 +67,8 @@ pub(super) fn of_action(ctx: &ActionContext<'_>) -> Concern {
     Concern { audience, key: None }
 }
 
-/// The subject of an operator's RPC says in which accounts it changes who has power.
+/// Returns the audience of an operator's RPC: the accounts whose access it affects, derived from
+/// the RPC's subject.
 pub(super) fn of_rpc(state: &State, rpc: &Rpc, asked: &Asked<'_>) -> Audience {
     let accounts = |name| asked.items(name).filter_map(|id| id.parse::<AccountId>().ok());
     match rpc.subject {

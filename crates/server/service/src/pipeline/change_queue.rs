@@ -21,7 +21,7 @@ pub(crate) struct ChangeQueue(Mutex<BTreeMap<Flow, InFlight>>);
 #[derive(Default)]
 struct InFlight {
     count: u32,
-    /// A moving average of the time that a change waits for each one before it.
+    /// A moving average of the waiting time that each change ahead in the queue adds.
     cost: Option<Duration>,
 }
 

@@ -35,7 +35,7 @@ pub struct OperatorRequest {
     pub fields: Vec<(String, String)>,
     /// The SHA-256 of the encoded request.
     pub sha256: [u8; 32],
-    /// The origin.
+    /// The client and the request id, for the audit record.
     pub trace: Trace,
     /// How long the caller waits for the response.
     pub timeout: Duration,

@@ -131,7 +131,8 @@ impl<E: NodeEnv> Kind<E> for WebIdentityCall<'_> {
         self.role().map(drop)
     }
 
-    /// A retry gets a session of its own. Receipts would push out those of the account's changes.
+    /// Always `None`, so a retry gets a new session. Receipts for these calls would evict those of
+    /// the account's other changes.
     fn invocation(&self) -> Option<(InvocationId, [u8; 32])> {
         None
     }
@@ -154,7 +155,7 @@ impl<E: NodeEnv> Kind<E> for WebIdentityCall<'_> {
         Ok(trusted)
     }
 
-    /// Authorization has refused the call if the two-person rule guards it.
+    /// Always `None`: authorization has already refused any call that the two-person rule guards.
     fn guarded(
         &self,
         _: &Attempt<'_, E>,

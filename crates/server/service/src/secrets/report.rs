@@ -59,7 +59,7 @@ impl ExposedSecret {
     }
 }
 
-/// Only a node in `silent` gets the advice to remove it.
+/// Describes an open step. It suggests removing a node only if that node is in `silent`.
 fn describe(step: &ReplacementStep, silent: &[NodeId]) -> OpenStep {
     let waits_for = |node| match silent.contains(node) {
         true => format!(

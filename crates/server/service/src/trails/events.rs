@@ -10,7 +10,7 @@ use super::Trails;
 
 /// The last changes that this node has recorded.
 pub(crate) struct RecordedChanges {
-    /// `None` while a new node receives the Region's past.
+    /// The number of the last recorded deletion. `None` while a new node is still catching up.
     deletions: Option<u64>,
     members: Vec<Member>,
 }

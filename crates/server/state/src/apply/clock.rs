@@ -70,7 +70,8 @@ impl Tx<'_, State> {
         }
     }
 
-    /// Ends what may now last too long, and does not say when it began.
+    /// Ends approval requests, unused invitations and break-glass consents after Region time was
+    /// set back. Their age is then unknown, so they could stay valid for too long.
     fn end_requests(&mut self) {
         self.identities().end_approvals(VoidCause::TimeReturned);
         self.cluster().remove_invitations(|one| one.used_by_address.is_none());

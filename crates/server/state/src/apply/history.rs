@@ -23,7 +23,7 @@ impl Tx<'_, State> {
         self.cluster().put_history_start(HistoryStart { cause, began, pending, parent: None });
     }
 
-    /// Does what a command that has changed the id of the history must do besides.
+    /// Does the bookkeeping that must follow every change of the history id.
     pub(super) fn note_new_history(&mut self, cause: HistoryCause) {
         let now = self.now;
         // A new history may lack uses of keys. So no key counts as unused before its beginning.

@@ -84,7 +84,7 @@ impl Tx<'_, BackupsPart> {
         }
     }
 
-    /// Counts a material, and lets it wait under the rule.
+    /// Counts a new material. If the backup rule is on, the material must wait for a backup.
     pub(crate) fn note_new_material(&mut self, key: KeyId, material: KeyMaterialId) {
         // `record_change` writes this row.
         let now = self.date();
@@ -92,7 +92,7 @@ impl Tx<'_, BackupsPart> {
         self.await_backup_of(key, material);
     }
 
-    /// Under the rule, lets a material wait until a job has stored the running command.
+    /// If the backup rule is on, makes a material wait until a job has stored the running command.
     pub(crate) fn await_backup_of(&mut self, key: KeyId, material: KeyMaterialId) {
         if self.state.journal.is_required {
             let change = self.await_this_change();

@@ -41,13 +41,13 @@ impl Backlog {
         self.total.saturating_sub(self.stored)
     }
 
-    /// Returns since when some are in no backup.
+    /// Returns the time since which items have been waiting for a backup, or `None` if none waits.
     #[must_use]
     pub fn unstored_since(&self) -> Option<Timestamp> {
         (self.unstored() > 0).then_some(self.since)
     }
 
-    /// Returns for how many milliseconds some have been in no backup.
+    /// Returns for how many milliseconds items have been waiting for a backup.
     #[must_use]
     pub fn age_ms(&self, now: Timestamp) -> i64 {
         self.unstored_since().map_or(0, |since| now.0.saturating_sub(since.0).max(0))
@@ -169,9 +169,10 @@ pub enum BackupCommand {
     RecordStore {
         /// The record that the Region keeps about the store.
         record: StoreRecord,
-        /// Its ends from before Region version 18 that the journal has now, and would forget.
+        /// The ends of the store's other histories, from before Region version 18, whose changes
+        /// this Region already has. They are recorded because the journal drops its old entries.
         passed: Vec<JournalPosition>,
-        /// A rank above those of its other histories.
+        /// A rank above those of the store's other histories.
         rank: u64,
     },
     /// An operator accepts the store with this path or URL as it is now.

@@ -18,7 +18,7 @@ use crate::store::StoreSnapshot;
 use crate::tables::{Schema, meta_row};
 use crate::tx::Tx;
 
-/// The length of each list of stretches. The last stretch of each history stays longest.
+/// The maximum length of each list of stretches. The last stretch of a history is dropped last.
 const STRETCHES_MAX: usize = 1024;
 
 /// How many ends of audit trails a lineage keeps.
@@ -42,7 +42,8 @@ impl Stretch {
     }
 }
 
-/// A record of an audit trail. No restore needs it again, or an earlier one of its chain.
+/// A position in an audit trail. No restore needs to read this record again, or an earlier one of
+/// its chain.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct TrailEnd {
     /// The node that has written it.

@@ -27,7 +27,7 @@ pub use self::lineage::TrailEnd;
 pub use self::reports::{BackupRecord, InBackups, Retention};
 pub use self::stores::StoreRecord;
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BackupsPart {
     pub(crate) earlier: crate::records::RecordsPart,

@@ -13,7 +13,7 @@ use crate::tables::{Declaration, Schema};
 
 pub use self::limits::{BudgetScope, BudgetUse};
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct BudgetsPart {
     pub(crate) earlier: crate::cluster::ClusterPart,

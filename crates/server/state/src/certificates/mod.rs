@@ -27,7 +27,7 @@ pub use self::rows::{AuthorityHolders, FormerAuthority, OutsideAuthority};
 /// `BTreeMap`, because reading a range of it allocates nothing.
 type Authorities = BTreeMap<(Fingerprint, [u8; 16]), Arc<OutsideAuthority>>;
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct CertificatesPart {
     pub(crate) earlier: crate::identities::IdentitiesPart,

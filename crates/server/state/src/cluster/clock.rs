@@ -17,7 +17,7 @@ use crate::store::StoreSnapshot;
 use crate::tables::{Schema, meta_row};
 use crate::tx::{Tx, Uses};
 
-/// How long a gap is in doubt: the shortest waiting period of KMS.
+/// How long a gap is discounted from witnessed time: the shortest waiting period of KMS.
 const DOUBT_MS: i64 = 7 * Timestamp::DAY_MS;
 /// Replaces `DOUBT_MS` for expired sessions and certificates, which count against limits until they
 /// are removed.
@@ -39,7 +39,7 @@ pub(crate) struct Gap {
     end: Timestamp,
 }
 
-/// The recent gaps of Region time, and its return.
+/// The recent gaps in Region time, and whether Region time was set back.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Clock {
     /// The gaps, oldest first.
@@ -60,9 +60,9 @@ meta_row! {
 /// The commands about Region time.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum TimeCommand {
-    /// Nobody has witnessed the last so many milliseconds.
+    /// Reports a gap: no monotonic clock has measured the last this many milliseconds.
     Gap(i64),
-    /// Region time has returned to the time of this command.
+    /// Region time was set back to the time of this command.
     Return,
     /// An operator says that Region time is so many milliseconds ahead. This replaces all gaps.
     Lead(i64),
@@ -166,7 +166,7 @@ impl ClusterPart {
         date.max(Timestamp(self.time.0.saturating_add(passed - passed / 2)))
     }
 
-    /// Rejects a command of a node that had not learned of a return yet.
+    /// Rejects a command from a node that had not yet learned that Region time was set back.
     pub(crate) fn check_made_at(&self, date: Timestamp) -> Result<(), KmsError> {
         match self.clock.returned {
             Some(now) if date.0.saturating_sub(now.0) > NODE_AHEAD_MS_MAX => Err(KmsError::new(

@@ -139,7 +139,8 @@ impl Tx<'_, ClusterPart> {
         DONE
     }
 
-    /// A node that has retired from a merged state knows the key of the restored authority too.
+    /// Copies `has_retired` from a merged state with the same authority, because the retired node
+    /// knows the key of the restored authority too.
     pub(crate) fn keep_retirements(&mut self, later: &ClusterPart) {
         if let (Some(own), Some(later)) = (self.state.region.clone(), &later.region)
             && later.has_retired

@@ -219,7 +219,8 @@ impl State {
         all
     }
 
-    /// The other actions change nothing that a rule can guard.
+    /// Returns the effects of an action. Actions that are not handled here change nothing that the
+    /// two-person rule can guard.
     pub(super) fn effects_of_action<'a>(
         &'a self,
         asked: &Asked<'a>,

@@ -77,7 +77,8 @@ pub(super) fn policy<'a>(state: &'a State, asked: &Asked<'a>, key: &'a Key) -> V
     )]
 }
 
-/// A request from before Region version 18 has its tags in no form to read, so it shows all present ones.
+/// Returns the effects on a key's tags. A request from before Region version 18 has no parsable
+/// tags, so all present tags are shown instead.
 pub(super) fn tags<'a>(_: &'a State, asked: &Asked<'a>, key: &'a Key) -> Vec<Effect<'a>> {
     let set = asked
         .parameter("tags")

@@ -56,7 +56,8 @@ pub(super) fn root_share<'a>(asked: &Asked<'a>) -> Vec<Effect<'a>> {
     new(format!("share of a root of node {}", node(asked)), after)
 }
 
-/// Rules that have expired are among them until the next change, so time alone voids no request.
+/// Returns the effects on fault rules. Expired rules stay listed until the next change, so that the
+/// mere passing of time voids no approval request.
 pub(super) fn fault_rules<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
     if asked.operation == "AddFaultRule" {
         let terms = asked.parameters.iter().map(|(name, value)| format!("{name} {value}"));

@@ -63,7 +63,7 @@ pub use self::session::{EXPIRED_SESSION_KEPT_MS, NewSession, PrincipalRef, Sessi
 pub use self::signing_keys::{SIGNING_SERVICES_MAX, SecretRenewal, SigningScopes, day_of};
 pub use self::web_identity::WebIdentity;
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct IdentitiesPart {
     pub(crate) earlier: crate::backups::BackupsPart,

@@ -29,7 +29,8 @@ impl<'a> PolicyChange<'a> {
         Self { place, target: None, present: None, new }
     }
 
-    /// Two states share most texts, and those are not read.
+    /// Returns whether both changes have the same policy texts. Compares pointers first, since two
+    /// states share most texts.
     pub(crate) fn has_texts_of(&self, other: &Self) -> bool {
         let pairs = [(self.present, other.present), (self.new, other.new)];
         pairs.into_iter().all(|(a, b)| a.zip(b).is_some_and(|(a, b)| std::ptr::eq(a, b)) || a == b)

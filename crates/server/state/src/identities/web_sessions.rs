@@ -26,7 +26,8 @@ use crate::named_rows::NamedRows;
 /// A subject may hold this many times the free room, and so two thirds of the room. An account has
 /// the same share of the Region's room.
 const SUBJECT_SHARE: u64 = 2;
-/// A role may hold this many times the free room. That is more than one of its subjects can.
+/// A role's sessions may take up to this multiple of the remaining free space, which is more than a
+/// single subject may take.
 const ROLE_SHARE: u64 = 8;
 /// How long an expired session is kept when room is scarce. One of its calls may be in flight, and
 /// create another session.

@@ -44,7 +44,7 @@ pub use self::objects::{
 pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
 pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct KeysPart {
     pub(crate) earlier: crate::stores::StoresPart,

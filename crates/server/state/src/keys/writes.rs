@@ -136,7 +136,8 @@ impl KeysPart {
 }
 
 impl Tx<'_, KeysPart> {
-    /// Counts the materials that a key gains, in whatever way, and lets them wait under the rule.
+    /// Counts the materials that a key gains, in whatever way. If the backup rule is on, they must
+    /// wait for a backup.
     fn note_new_materials(&mut self, before: Option<&Key>, key: &Key) {
         if self.state.version() < RegionVersion::JOURNAL
             || before

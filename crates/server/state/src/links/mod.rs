@@ -23,7 +23,7 @@ pub use self::feed::FeedRun;
 pub use self::rows::{ChangeToken, Cursor, PeerRegion, RegionKey};
 pub use self::trust::{LinkTrust, TrustedKeys};
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct LinksPart {
     pub(crate) earlier: crate::budgets::BudgetsPart,

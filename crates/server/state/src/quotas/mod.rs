@@ -11,7 +11,7 @@ use rpds::RedBlackTreeMapSync;
 use crate::invariants::Found;
 use crate::tables::{Declaration, Schema};
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct QuotasPart {
     pub(crate) earlier: crate::keys::KeysPart,

@@ -12,7 +12,8 @@ use crate::records::RecordsPart;
 use crate::tables::{big_endian, table};
 use crate::tx::Tx;
 
-/// Beyond this many changes, one trail is enough. So members that cannot record fill no memory.
+/// The most changes that wait for further trails. Older ones are dropped once a single trail has
+/// them, so that members that cannot record do not make the list grow without bound.
 const WAITING_MAX: u64 = 10_000;
 
 /// The call that has proposed a command.

@@ -18,7 +18,7 @@ use crate::tx::Tx;
 
 /// The most losses that are kept. Beyond that, the two oldest become one.
 const LOSSES_MAX: usize = 200;
-/// A node that works sends its calls each minute.
+/// The age at which a node's unsent calls are overdue. A healthy node sends them every minute.
 const OVERDUE_MS: i64 = 120_000;
 
 /// A period in which calls are missing, or may be.

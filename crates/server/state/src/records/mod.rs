@@ -21,7 +21,7 @@ pub use self::authors::{Author, AuthoredChange};
 pub use self::losses::Loss;
 pub use self::usage::UsageBatch;
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RecordsPart {
     pub(crate) earlier: crate::links::LinksPart,

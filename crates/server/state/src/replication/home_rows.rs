@@ -183,7 +183,8 @@ impl ReplicationPart {
         self.is_new_history(peer, peer.cursor.history)
     }
 
-    /// Returns whether `history` is such a history of `peer`.
+    /// Returns whether `history` is a history of `peer` with which this Region has not compared its
+    /// rows yet.
     pub(super) fn is_new_history(&self, peer: &PeerRegion, history: HistoryId) -> bool {
         self.version() >= RegionVersion::HISTORIES
             && history != HistoryId::default()

@@ -25,7 +25,7 @@ pub use self::feed::FeedEntry;
 pub use self::home_rows::{Comparison, HomeRow};
 pub use self::reconciliation::Reconciliation;
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct ReplicationPart {
     pub(crate) earlier: crate::secrets::SecretsPart,

@@ -16,7 +16,8 @@ use crate::ids::HomeId;
 use crate::state::State;
 use crate::tx::Tx;
 
-/// A user names groups, and a group names policies.
+/// The maximum depth of references between entities: a user names groups, and a group names
+/// policies.
 const REFERENCE_DEPTH: u8 = 2;
 
 /// An entity, as one state has it.

@@ -69,7 +69,8 @@ fn go_back(state: &mut State, then: &State, undo: &[String]) -> Result<BTreeSet<
 }
 
 impl Tx<'_, State> {
-    /// Puts back the rows of a principal, an entity or an access key. Returns a key instead.
+    /// Restores the rows of the named principal, entity or access key from `then`. If `name` is a
+    /// KMS key, changes nothing and returns its id.
     fn undo(&mut self, then: &State, name: &str) -> Result<Option<KeyId>, KmsError> {
         let key = name.rsplit_once(":key/").map_or(name, |(_, id)| id).parse().ok();
         if let Some(key) = key.filter(|key| then.key(key).is_some()) {

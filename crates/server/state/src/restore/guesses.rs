@@ -21,7 +21,8 @@ pub(super) fn continues(later: &State, earlier: &State) -> bool {
         && !later.has_lost_changes_before(&Cursor { history, index, run, made: earlier.time })
 }
 
-/// Guesses whether both states have what one of them has from that time.
+/// Guesses whether both states contain a change made at `made`: whether they share a history that
+/// both have followed up to that time.
 pub(super) fn share(state: &State, other: &State, made: Timestamp) -> bool {
     let since = |it| ends(it).filter(move |(_, until)| made <= *until).map(|(history, _)| history);
     since(state).any(|history| since(other).any(|it| it == history))

@@ -70,17 +70,18 @@ pub struct RestorePlan {
     /// Other states of the Region, from any time and any history. Their keys are merged, and what
     /// they have revoked stays revoked.
     pub later: Vec<State>,
-    /// The position of the one among them that lacks some of its changes.
+    /// The journal position of the state in `later` that lacks some of its changes, if there is
+    /// one.
     pub incomplete: Option<JournalPosition>,
-    /// Further positions that the nodes among them have passed.
+    /// Further journal positions whose changes the nodes' states in `later` contain.
     pub passed: Vec<JournalPosition>,
-    /// The tokens of their materials that the backup lacks. Each is known to open.
+    /// The sealed tokens of the materials in `later` that the backup lacks. Each is known to open.
     pub tokens: BTreeMap<(KeyId, KeyMaterialId), SealedToken>,
     /// The sources' custom key stores that the backup lacks. Each credential is known to open.
     pub key_stores: BTreeMap<CustomKeyStoreId, Arc<KeyStore>>,
     /// Keys that come back disabled, because audit records show that their state is outdated.
     pub disabled: BTreeSet<KeyId>,
-    /// The last record of each trail that was searched for these.
+    /// The last record of each audit trail that was searched for the keys in `disabled`.
     pub trail_ends: Vec<TrailEnd>,
     /// A new operator, with the serial number and the expiry of its certificate.
     pub operator: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
@@ -206,7 +207,8 @@ impl Tx<'_, State> {
         let is_whole = ended.merged.lost_keys.is_empty()
             && ended.merged.lost_materials.is_empty()
             && ended.merged.lost_objects.is_empty();
-        // What a source has merged does not count: it took no revocation of a row that it lacked.
+        // Only a source's own line of history counts as merged, not the states that it had merged
+        // itself: it did not take over their revocations of rows that it lacked.
         for source in plan.later.iter().filter(|_| is_whole) {
             if Some(source.journal().head()) != plan.incomplete {
                 self.backups().note_merged(source);

@@ -40,7 +40,8 @@ impl Tx<'_, State> {
         }
     }
 
-    /// Fails if the state cannot have the object. There is no cause if its key was deleted.
+    /// Fails with the cause if the object cannot be restored. The cause is `None` if its key was
+    /// deleted.
     fn obstacle(&self, object: &Object, report: &MergedKeys) -> Result<(), Option<LossCause>> {
         match self.state.key(&object.key) {
             Some(key) if key.account != object.account => Err(Some(LossCause::Unopened)),

@@ -18,7 +18,7 @@ use crate::tables::{Declaration, Schema};
 
 pub use self::receipts::{CallAttempt, Receipt, Subject};
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct RetriesPart {
     pub(crate) earlier: crate::quotas::QuotasPart,

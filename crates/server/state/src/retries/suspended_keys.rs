@@ -49,7 +49,8 @@ impl Tx<'_, RetriesPart> {
         }
     }
 
-    /// Changes the state of the key in a receipt of CreateKey. Returns the key, if it had another.
+    /// Sets the state of the key in a receipt of CreateKey. Returns the key's id if that changed
+    /// its state.
     fn switch_receipt(&mut self, call: &CallId, state: KeyState) -> Option<KeyId> {
         let receipt = Arc::clone(self.state.receipt(call, self.date())?);
         let Subject::Key(key) = &receipt.subject else { return None };

@@ -75,7 +75,7 @@ impl Tx<'_, SecretsPart> {
         DONE
     }
 
-    /// Progress that comes twice, or out of its order, changes nothing.
+    /// Applies one step of a replacement. A repeated or out-of-order step changes nothing.
     fn continue_replacement(
         &mut self,
         mut row: SecretReplacement,

@@ -12,7 +12,7 @@ pub use self::replacement::{
     NewSecrets, ReplacementProgress, ReplacementStep, SecretReplacement, SecretsCommand,
 };
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct SecretsPart {
     pub(crate) earlier: crate::retries::RetriesPart,

@@ -22,7 +22,7 @@ pub use self::rows::{
     TokenTask,
 };
 
-/// The part's rows and indexes, and the parts before it.
+/// This part of the state: its own rows and indexes, with all earlier parts nested inside.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct StoresPart {
     pub(crate) earlier: crate::certificates::CertificatesPart,

@@ -20,7 +20,7 @@ use crate::trail::TrailInner;
 pub(crate) type IndexMac = Arc<dyn Fn(&[u8]) -> Option<[u8; 32]> + Send + Sync>;
 
 const PREFIX: &str = "index-";
-/// `keyward quota fit` takes a file without an extension for a log.
+/// The extension of index files. `keyward quota fit` would mistake a file without one for a log.
 const SUFFIX: &str = ".bin";
 /// Another number makes every index invalid. Raise it when the layout or the choice of names changes.
 const FORMAT: u64 = 1;

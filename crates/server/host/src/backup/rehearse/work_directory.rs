@@ -54,7 +54,8 @@ impl WorkDirectory {
         self.removed_leftovers
     }
 
-    /// Tries several times, because the stores of a stopped node may still finish a file.
+    /// Removes the directory. Tries several times, because the stores of a stopped node may still
+    /// be writing a file.
     pub async fn remove(self) -> Result<(), Failure> {
         for _ in 1..REMOVAL_ATTEMPTS {
             if remove_all(&self.path).is_ok() {
@@ -110,7 +111,8 @@ fn choose_base(given: Option<&Path>) -> Result<PathBuf, Failure> {
         .ok_or_else(|| refuse("this machine has no runtime directory in memory".to_owned()))
 }
 
-/// Every user can write to `/dev/shm`, so an existing directory must prove to be this user's.
+/// Returns this user's private directory below `base`, and creates it if needed. Every user can
+/// write to `/dev/shm`, so the directory's owner and mode are checked.
 fn private_parent(base: &Path) -> Result<PathBuf, Failure> {
     let user = geteuid().as_raw();
     let parent = base.join(format!("keyward-rehearsals-{user}"));

@@ -89,7 +89,8 @@ pub struct AuditLosses {
     pub newest_ms: Option<i64>,
     /// The trails that are damaged or were changed, with the first problem of each.
     pub damaged: BTreeMap<PathBuf, String>,
-    /// The same for nodes that had left before the backup. Their records cannot show a later change.
+    /// Like `damaged`, for nodes that had left before the backup. Their records cannot show a later
+    /// change.
     pub damaged_earlier: BTreeMap<PathBuf, String>,
     /// Keys that were created, and that the restored Region does not know.
     pub keys: BTreeSet<KeyId>,
@@ -101,7 +102,7 @@ pub struct AuditLosses {
     pub restrictions: BTreeMap<(String, String), i64>,
     /// The grants that these changes have ended.
     pub revoked_grants: BTreeSet<(KeyId, GrantId)>,
-    /// Why files could not be read that can hide no loss.
+    /// The read errors of files that cannot contain evidence of a loss.
     pub unread: Vec<String>,
     /// The last record of each trail that was read without a flaw.
     pub ends: Vec<TrailEnd>,

@@ -26,7 +26,8 @@ const HOW_TO_NAME: &str =
 pub struct StoredEnd {
     /// The name of its snapshot.
     pub name: String,
-    /// A state that includes one of these places needs nothing of the end. Empty before Region version 11.
+    /// The places that mark this end. A state that includes one of them has nothing to merge from
+    /// it. Empty before Region version 11.
     pub places: Vec<Place>,
     /// Whether it is the newest state of the stores.
     pub is_newest: bool,
@@ -61,7 +62,8 @@ pub struct Ends {
     /// The snapshot names of the merged histories.
     pub merged: Vec<String>,
     pub unmerged: Vec<Unmerged>,
-    /// The positions of those that a named source has passed.
+    /// The journal positions of the ends that need no merge, because a source already has their
+    /// changes.
     pub passed: Vec<JournalPosition>,
     /// Keys that one history has deleted, and that another one still has. They come back disabled.
     pub contested: BTreeSet<KeyId>,
@@ -229,7 +231,8 @@ async fn forks(
     found
 }
 
-/// Returns the keys that `state` has deleted, although it does not succeed a rival that has them.
+/// Returns the keys that `state` has deleted, but that still exist in a rival state which `state`
+/// neither descends from nor has merged.
 fn contested(state: &State, rivals: &[State]) -> BTreeSet<KeyId> {
     let unordered = rivals.iter().filter(|rival| !state.succeeds(rival));
     unordered.flat_map(|rival| state.deleted_of(rival)).collect()

@@ -42,7 +42,8 @@ pub struct Trail {
     pub node: Option<NodeId>,
     /// The records up to this one are of changes that the restore has, or that an earlier one has reported.
     pub known: u64,
-    /// The time up to which the restore has the changes. It judges only the records that name no place.
+    /// The time up to which the restore has all changes. Used only for records whose place in the
+    /// journal is missing or inconclusive.
     pub known_until_ms: i64,
     /// Whether its node had left before the backup, and no source has it either.
     pub is_earlier: bool,
@@ -179,7 +180,8 @@ impl Known<'_> {
         }
     }
 
-    /// A state says nothing about the nodes of another history.
+    /// Returns the time up to which the backup and the sources have a node's changes. Only sources
+    /// that know the node count, since a state says nothing about the nodes of another history.
     fn until_ms(&self, node: Option<NodeId>) -> i64 {
         let has_left =
             |state: &State, node| state.was_removed(node) && !state.lost.contains_key(&node);

@@ -97,7 +97,8 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
     warnings
 }
 
-/// The restored node has the root of its configuration, which `root add` and `root remove` leave as it was.
+/// Returns a warning if the restored node would get a file root that the snapshot does not list. It
+/// gets the root in its configuration, which `root add` and `root remove` do not update.
 fn other_root(plan: &Plan) -> Option<String> {
     let RootSpec::File(root) = &plan.config.root else { return None };
     let prefix = format!("{}:", RootKind::File);

@@ -45,7 +45,8 @@ impl StepsLeft {
 }
 
 impl Decisions {
-    /// Returns decisions that have the steps of another thread. Only a search may use them.
+    /// Returns decisions with the larger step budget for work off the async threads. Only a search
+    /// may use them.
     pub(crate) fn of_search() -> Self {
         Self { steps_left: StepsLeft(CALL_STEPS_MAX.into()), ..Self::default() }
     }

@@ -143,7 +143,8 @@ impl<E: NodeEnv> Keys<E> {
         shown.last_used_date = object.and_then(|it| self.last_object_use(state, it)).map(date);
     }
 
-    /// People see the objects of a disabled key, but its clients no longer do.
+    /// Checks the key's state if the caller is a KMIP client. Other callers can still list the
+    /// objects of a disabled key.
     fn check_client_key(&self, ctx: &CallContext<'_>) -> Result<(), KmsError> {
         let permitted = ctx.key()?;
         match ctx.state.kmip_client(&ctx.requester.identity.principal.arn) {

@@ -213,7 +213,8 @@ impl Tx<'_, IdentitiesPart> {
         DONE
     }
 
-    /// A reason cannot change, because an approver may have read it.
+    /// Sets the reason of a pending request. A reason cannot be changed once set, because an
+    /// approver may have read it.
     pub(crate) fn justify_approval(&mut self, id: &str, reason: &str) -> Outcome {
         let is_open = |one: &Approval| {
             one.status == ApprovalStatus::Pending && (one.reason.is_empty() || one.reason == reason)

@@ -35,7 +35,8 @@ struct Rules<'a> {
 }
 
 impl<'a> Rules<'a> {
-    /// The last row of the feed stays, or the next change would reuse its index.
+    /// Returns whether this is the last row of the feed. That row must stay, or the next change
+    /// would reuse its index.
     fn is_last(&self, feed_index: u64) -> bool {
         feed_index > 0 && feed_index == self.state.feed_head()
     }

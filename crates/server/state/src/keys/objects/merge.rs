@@ -47,7 +47,8 @@ impl Object {
         }
     }
 
-    /// Keeps the ends that `side` has passed at this date. No later change can have moved them.
+    /// Keeps the protect-stop and deactivation dates of `side` that have passed by `date`. No later
+    /// change can have moved them.
     fn keep_ends(&mut self, side: &Self, date: Timestamp) {
         for (own, end) in [
             (&mut self.dates.protect_stop, side.dates.protect_stop),

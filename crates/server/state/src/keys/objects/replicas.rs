@@ -234,7 +234,8 @@ impl KeysPart {
         row.ok_or_else(|| KmsError::validation(format!("an object of {key} is invalid")))
     }
 
-    /// Returns whether a person must look at a row that another Region's object has led to.
+    /// Returns whether a row that was merged from another Region's object is a conflict that an
+    /// operator must review.
     fn is_conflict(&self, own: Option<&Object>, new: &Object) -> bool {
         // The last changes of a primary that has moved here are no conflict.
         let is_primary = self.writes_objects_of(new.key)

@@ -164,7 +164,7 @@ impl Charged for Object {
 }
 
 impl Object {
-    /// Returns an object that the command which creates it gives its times.
+    /// Creates an object without timestamps. Applying the command that creates it sets them.
     #[must_use]
     pub fn new(
         key: &crate::Key,
