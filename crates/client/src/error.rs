@@ -14,7 +14,8 @@ use tonic::{Code, Status};
 use self::transport::{Break, explain};
 use crate::Retry;
 
-/// Marks a session's failure to connect, whose types do not pass its channel.
+/// The metadata key that marks a session's failure to connect. The error's type is lost on its way
+/// through the session's channel.
 const NOT_CONNECTED: &str = "keyward-not-connected";
 const UNTRUSTED: &str = "untrusted";
 /// Marks the end of a stream of calls.
@@ -183,7 +184,8 @@ impl DetailedError {
         self.0.no_answer
     }
 
-    /// Returns whether it is the error of a request without a certificate.
+    /// Returns whether the error comes from a request to the AWS port, which has no client
+    /// certificate.
     #[must_use]
     pub fn is_of_aws_port(&self) -> bool {
         self.0.is_of_aws_port

@@ -14,7 +14,7 @@ use tonic::{Request, Response, Status};
 
 use super::{Client, DetailedError, Retry};
 
-/// No retry begins later than this, so that each one arrives while the Region knows the call.
+/// No retry begins later than this, so each one arrives while the Region still remembers the call.
 const RETRY_TIME_MAX: Duration = Duration::from_millis(RETRY_WINDOW_MS.unsigned_abs() / 2);
 
 fn new_invocation_id() -> AsciiMetadataValue {

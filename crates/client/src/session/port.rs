@@ -160,7 +160,7 @@ pub(super) fn typed_status(detail: Vec<u8>) -> Status {
     Status::with_details(Code::Unknown, "the error in the response is invalid", envelope.into())
 }
 
-/// Describes an error of a connection. The client adds to those that gRPC has too.
+/// Describes a connection error, and explains the cases that point to a wrong port or CA.
 fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     let text = describe(error);
     let is_no_http = error.downcast_ref().is_some_and(hyper::Error::is_parse);

@@ -2,7 +2,8 @@
 
 use serde::{Deserialize, Serialize};
 
-/// Every request has `Changes`, and some kinds have a further member.
+/// What a request for approval would do. Every review has `Changes`, and some kinds of request fill
+/// a further member.
 #[derive(Default, Serialize, Deserialize)]
 #[serde(default, rename_all = "PascalCase")]
 pub struct RequestReview {
@@ -82,7 +83,7 @@ pub struct Warning {
     pub resource: String,
     /// The mistake, and its fix.
     pub message: String,
-    /// The parts of a message that begins with a place.
+    /// The location in the policy and the rest of the text, if the message begins with a location.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub at: Option<keyward_model::ground::Spot>,
 }

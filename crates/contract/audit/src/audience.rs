@@ -16,7 +16,7 @@ pub struct Audience {
     pub others: Others,
 }
 
-/// The accounts to which the caller is a stranger.
+/// The accounts, other than the one in which the call acts, that see a part of the record.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub enum Others {
     /// No other account sees the record.
@@ -76,7 +76,7 @@ impl Audience {
         }
     }
 
-    /// Returns what an account is to the record. `None` if it may not read it.
+    /// Returns the role in which an account reads the record, or `None` if it may not read it.
     #[must_use]
     pub fn reader(&self, account: AccountId) -> Option<Reader> {
         match &self.others {

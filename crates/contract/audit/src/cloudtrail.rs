@@ -255,7 +255,8 @@ fn events(record: Json) -> Vec<Json> {
     [event].into_iter().chain(copies).collect()
 }
 
-/// A record without an audience must give the same events in every export.
+/// Returns the other accounts that own an event's resources, by the rule of earlier releases. A
+/// record without an audience must give the same events in every export.
 fn owners_in_earlier_exports(event: &Json) -> Vec<AccountId> {
     let is_rejected = event["errorCode"].as_str().is_some_and(|name| {
         let own = event["additionalEventData"]["keyward"]["errorCode"].as_str().unwrap_or(name);

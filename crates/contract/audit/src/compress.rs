@@ -13,7 +13,8 @@ use crate::files::{FileVersion, Files, SegmentFile};
 use crate::ring::to_usize;
 use crate::segment;
 
-/// The lowest level that fits its codes to the data. Most of what differs between records is hex digits.
+/// The lowest compression level that adapts its Huffman codes to the data. That matters because
+/// records differ mostly in hex digits.
 const LEVEL: Compression = Compression::new(2);
 /// Number of bytes that are compressed or decompressed at once.
 const CHUNK_BYTES: usize = 256 * 1024;

@@ -87,7 +87,7 @@ pub struct Record<'a> {
     pub request_id: Option<[u8; 16]>,
     /// The request parameters. `None` is written as `null`.
     pub parameters: Option<&'a [Pair<'a>]>,
-    /// Whether large parameters stay whole although this is no successful change.
+    /// Whether to record large parameters in full even if the call failed or was read-only.
     pub in_full: bool,
     /// The response elements. Only operations that change something have them. `None` is written as
     /// `null`.

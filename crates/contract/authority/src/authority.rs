@@ -225,7 +225,8 @@ impl<K: SigningKey> Authority<K> {
         Ok(Self { certificate: certificate.der().to_vec(), key })
     }
 
-    /// Returns the authority of a certificate (DER). Everybody knows that, so the key must belong to it.
+    /// Creates an authority from its certificate (DER) and its key. The certificate is public, so
+    /// this fails unless the key matches it.
     pub fn with_key(certificate: &[u8], key: K) -> Result<Self, AuthorityError> {
         match parse(certificate)
             .is_ok_and(|it| it.public_key().raw == key.subject_public_key_info())

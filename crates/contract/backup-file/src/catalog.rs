@@ -41,7 +41,8 @@ impl Standing {
         Some(Precedence { rank, number: self.number(), history: self.history, stretch })
     }
 
-    /// Returns what a state needs to tell whether it includes this one.
+    /// Returns the file's place in the history, from which another state can tell whether it
+    /// includes the file's changes.
     #[must_use]
     pub fn place(&self) -> Option<Place> {
         let stretch = self.branch.map(|branch| branch.stretch);
@@ -155,7 +156,8 @@ impl<T> Catalog<T> {
         self.snapshots.iter().filter(|it| it.taken_ms <= ms).max_by_key(|it| it.taken_ms)
     }
 
-    /// Returns whether only times say which snapshot is the newest.
+    /// Returns whether the newest snapshot was chosen by timestamps alone, because a history has no
+    /// rank.
     #[must_use]
     pub fn is_guessed(&self) -> bool {
         self.ends().take(2).any(|end| end.rank().is_none()) && self.histories.len() > 1

@@ -59,7 +59,7 @@ pub struct Header {
     /// The place in the Region's journal. This and the next fields exist from Region version 11 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub journal: Option<JournalRange>,
-    /// The place in the Region's lineage, from Region version 18 on.
+    /// The rank and the stretch of the file's state, from Region version 18 on.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub lineage: Option<Branch>,
     /// The certificates (DER) of the Region's authority, and then of its former ones. Empty in a part.
@@ -73,9 +73,11 @@ pub struct Header {
 /// The lineage of a file's state, as its header records it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Branch {
-    /// The rank of its history.
+    /// The rank of the state's history. It is higher than the ranks of the histories that this one
+    /// was restored from or found in a backup store. A restore prefers the higher rank.
     pub rank: u64,
-    /// The stretch of its last change.
+    /// Identifies the stretch that contains the state's last change. A stretch is a run of
+    /// consecutive changes made by one leader process in one term.
     pub stretch: u64,
 }
 

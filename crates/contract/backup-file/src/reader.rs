@@ -77,7 +77,7 @@ impl<R: Read> HashingReader<R> {
     }
 }
 
-/// Says of an error that it concerns the part at this index.
+/// Returns a function that wraps an error with the number of the part at `index`.
 pub fn in_part(index: usize) -> impl FnOnce(SnapshotError) -> SnapshotError {
     move |why| SnapshotError::Part { number: index + 1, why: Box::new(why) }
 }

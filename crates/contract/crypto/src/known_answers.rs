@@ -32,7 +32,8 @@ fn test(answers: &str) -> Result<(), &str> {
     Ok(())
 }
 
-/// The answer tests the direction without randomness, and that tests the other one.
+/// Checks the deterministic operation, such as decryption, against a known answer. A round trip
+/// then checks its randomized counterpart.
 fn agrees(key: &Key, algorithm: Algorithm, answer: &[u8]) -> crate::Result<bool> {
     let knows_answer = match key.usage_of(algorithm)? {
         KeyUsage::GenerateVerifyMac => return Ok(key.mac(algorithm, MESSAGE)? == answer),

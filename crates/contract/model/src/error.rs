@@ -26,7 +26,8 @@ pub struct KmsError {
     /// The detail that goes with the reason, such as a request id or a line number.
     #[serde(with = "Detail::<18>")]
     pub subject: Option<Arc<Text>>,
-    /// What was denied. The node that decides also writes the record, so this does not travel.
+    /// What was denied. It is not serialized, because the node that decides also writes the audit
+    /// record.
     #[serde(skip)]
     pub denied: Option<Arc<Denied>>,
 }

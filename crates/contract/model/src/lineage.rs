@@ -26,7 +26,8 @@ pub struct Place {
     pub history: HistoryId,
     /// The position of the state's last change in the journal.
     pub position: JournalPosition,
-    /// The stretch of that change. Absent before Region version 18.
+    /// Identifies the stretch that contains that change. A stretch is a run of consecutive changes
+    /// made by one leader process in one term. Absent before Region version 18.
     pub stretch: Option<u64>,
 }
 
@@ -51,17 +52,20 @@ impl Place {
     }
 }
 
-/// Orders states without a clock. None comes before one that it has followed from or merged. Of siblings with
-/// the same rank, the one with more changes comes last.
+/// Orders states without a clock. A state never sorts before one that it descends from or has
+/// merged. If two histories branched from the same state and have the same rank, the one with more
+/// changes sorts last.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Precedence {
-    /// The rank of the state's history.
+    /// The rank of the state's history. It is higher than the ranks of the histories that this one
+    /// was restored from or found in a backup store.
     pub rank: u64,
-    /// The number of its last change.
+    /// The number of the state's last change.
     pub number: u64,
     /// The history to which the state belongs.
     pub history: HistoryId,
-    /// The stretch of its last change.
+    /// The stretch that contains the state's last change: the run of consecutive changes that one
+    /// leader process made in one term.
     pub stretch: u64,
 }
 

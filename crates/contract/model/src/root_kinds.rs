@@ -23,7 +23,7 @@ pub fn check_names(names: &[String]) -> Result<(), KmsError> {
     }
 }
 
-/// Returns a number that is higher for a kind whose root a thief gets less easily.
+/// Rates a kind of root: the harder its key is to steal, the higher the number.
 #[must_use]
 pub fn strength(provider: &str) -> u8 {
     KINDS.iter().find(|(name, _)| *name == provider).map_or(0, |kind| kind.1)

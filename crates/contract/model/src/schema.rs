@@ -10,7 +10,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 // These are thread-locals because serde cannot pass context to the fields' serializers.
 thread_local! {
-    /// The schema of the record that is being encoded or decoded. Outside of one, nothing is later.
+    /// The schema of the record that is being encoded or decoded. Outside of a record it is
+    /// `u8::MAX`, so that no field is too new.
     static RECORD_SCHEMA: Cell<u8> = const { Cell::new(u8::MAX) };
     /// The lowest schemas that can hold the value that is being encoded.
     static NEEDS: Cell<Needs> = const { Cell::new(Needs::NOTHING) };

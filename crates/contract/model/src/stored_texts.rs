@@ -83,7 +83,7 @@ pub fn concerns_certificate(message: &str) -> bool {
     message.contains("certificate")
 }
 
-/// Returns the node whose stored reason for taking no part is a suspension.
+/// Returns the node that a stored reason for exclusion names, if the reason is a suspension.
 #[must_use]
 pub fn suspended_node(exclusion: &str) -> Option<NodeId> {
     exclusion.strip_prefix("node ")?.split_once(" was given up when the Region ")?.0.parse().ok()

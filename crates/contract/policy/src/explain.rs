@@ -277,7 +277,7 @@ impl<'a, 'r> Explainer<'a, 'r> {
         Finding::new(policy_type, &text)
     }
 
-    /// Returns why a statement or a grant with the caller's name does not stand for the caller.
+    /// Explains why a statement or a grant that has the caller's name does not apply to the caller.
     fn namesake(&self) -> &'static str {
         let Principal { service, arn, .. } = self.request.principal;
         if service.is_some() {

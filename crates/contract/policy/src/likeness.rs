@@ -9,7 +9,8 @@ use crate::matcher::{Match, Matcher, Mode};
 use crate::policy::Statement;
 use crate::{Budget, Request};
 
-/// A request that leaves fewer steps might exceed the work limit with some action.
+/// The steps that must remain in the work limit. With fewer, the same request might exceed the
+/// limit with another action.
 const SPARE_STEPS: usize = 4_000_000;
 
 /// Computes the *shape* of requests: what each statement says about them, apart from their action. The policies

@@ -60,7 +60,8 @@ impl Policy {
 /// What the claims of shared issuers begin with, before the name that each customer chooses.
 const LABELS: [&str; 4] = ["repo:", "project_path:", "organization:", "https://vercel.com/"];
 
-/// Further claims that tell customers apart. Beside one of them, a subject may be as wide as AWS allows.
+/// Further claims that tell an issuer's customers apart. If a statement tests one of them, its
+/// subject pattern may be as broad as AWS allows.
 const OWNER_CLAIMS: [(&str, &[&str]); 4] = [
     ("agent.buildkite.com", &["organization_slug", "organization_id"]),
     ("app.terraform.io", &["terraform_organization_name", "terraform_organization_id"]),
@@ -77,7 +78,8 @@ fn has_only_wildcards(pattern: &Pattern) -> bool {
 
 const GITHUB: &str = "token.actions.githubusercontent.com";
 
-/// Each customer of GitHub can choose the claims of which its subjects are made, each as `NAME:VALUE`.
+/// Returns whether a subject pattern could match the tokens of other GitHub customers. Each
+/// customer can choose which claims make up its subjects, each as `NAME:VALUE`.
 fn admits_strangers_of_github(pattern: &Pattern) -> bool {
     const OF_OWNER: &str = "repo repository repository_id repository_owner repository_owner_id job_workflow_ref workflow_ref";
     let literals = pattern.first.iter().map_while(|piece| match piece {

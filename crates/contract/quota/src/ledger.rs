@@ -132,7 +132,7 @@ impl Ledger {
         }
     }
 
-    /// Moves the count of a future window to the present one, after Region time has returned.
+    /// Moves the count of a future window to the current one, after Region time has gone backwards.
     pub fn return_to(&mut self, limit: &Limit, region_ms: i64) {
         if let Self::Counted(count, _) = self {
             let window = u64::try_from(region_ms).unwrap_or(0) / (limit.window.seconds() * 1000);

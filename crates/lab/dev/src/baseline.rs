@@ -40,12 +40,13 @@ impl Baseline {
         self.directory.join(MANIFEST).exists()
     }
 
-    /// Returns whether the first start has yet to take its copy. Until then, it is not complete.
+    /// Returns whether the first start has yet to save the copy for resets. Until it has, that
+    /// start is incomplete.
     pub fn is_promised(&self) -> bool {
         self.directory.join(PROMISED).exists()
     }
 
-    /// Says whether the first start that now begins takes a copy.
+    /// Records, at the beginning of a first start, whether it will save a copy for resets.
     pub fn promise(&self, takes_copy: bool) -> Result<(), Failure> {
         if self.is_promised() {
             directory::discard(&self.directory.join(COPY))?;

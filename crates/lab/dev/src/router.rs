@@ -18,13 +18,14 @@ use tokio::net::{TcpListener, TcpStream};
 
 use super::{AWS_OFFSET, DevRegion, DevRegionConfig, POLL_INTERVAL, control};
 
-/// Above the limits of the nodes, which give the errors.
+/// The maximum size of a body. It is above the nodes' limits, so that callers get the nodes'
+/// errors.
 const BODY_BYTES_MAX: usize = 16 << 20;
 const HEAD_TIMEOUT: Duration = Duration::from_secs(600);
 /// The first byte of a TLS handshake.
 const TLS_HANDSHAKE: u8 = 0x16;
 
-/// The connections of one client to the nodes, by their ports. They end with its own.
+/// One client's connections to the nodes, by port. They close when the client's connection does.
 type Nodes = BTreeMap<u16, Client>;
 
 pub(super) struct Router {

@@ -147,7 +147,8 @@ pub struct RegionSample {
     pub headroom_lost_ppm: BTreeMap<String, u64>,
 }
 
-/// What `cluster status --check` says of a Region, through the endpoint that has the best opinion.
+/// The result of `cluster status --check` for a Region, from the endpoint that reports the best
+/// health.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct HealthSample {
     /// When the check began, in microseconds from the beginning of the drill.

@@ -13,7 +13,8 @@ use super::history::DrillHistory;
 use super::load_end::LoadEnd;
 use super::verdict::Verdict;
 
-/// AWS's SDKs add this variable to their user agent, and so does `keyward` if it is a mark.
+/// The variable that marks a program's calls. AWS's SDKs add its value to their user agent, and so
+/// does `keyward` if the value is a drill's mark.
 pub const MARK_VARIABLE: &str = "AWS_EXECUTION_ENV";
 const MARK_PREFIX: &str = "keyward-drill-";
 /// The mark of the drill's own calls, and of its steps.

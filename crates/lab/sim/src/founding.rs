@@ -23,7 +23,7 @@ const CALM_STEPS: u64 = 3000;
 #[derive(Default)]
 struct Stored {
     record: Option<(Key, Standing)>,
-    /// If the next write fails: whether it reaches the disk all the same.
+    /// Set if the next write fails. The value says whether the data reaches the disk anyway.
     fails_next: Option<bool>,
 }
 
@@ -88,7 +88,7 @@ struct Run {
     terms: Terms,
     machines: Vec<Machine>,
     network: Vec<Message>,
-    /// The last number that a key or a round has got.
+    /// The last serial number that was assigned to a key or a round.
     serial: u64,
     /// The keys that founded the Region.
     founders: Option<Vec<Key>>,

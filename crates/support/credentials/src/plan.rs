@@ -240,7 +240,8 @@ impl Selection {
         Ok(Plan { start, roles, sts: self.sts(&selected.merged) })
     }
 
-    /// Returns the keys that a profile has without another one.
+    /// Returns the source of keys that a profile has by itself, without referring to another
+    /// profile.
     fn start(
         &self,
         profile: &Profile,

@@ -3,7 +3,7 @@
 
 use std::fmt;
 
-/// Such a character. It is shown with its code and its name.
+/// A character that editors show as a blank or not at all. It displays as its code point and name.
 #[derive(Clone, Copy, Debug)]
 pub struct Invisible(char, &'static str);
 

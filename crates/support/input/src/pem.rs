@@ -17,7 +17,7 @@ const REQUEST: &str = "CERTIFICATE REQUEST";
 const NEW_REQUEST: &str = "NEW CERTIFICATE REQUEST";
 
 const CONVERT: &str = "convert it with `openssl pkey`";
-/// The labels that messages can name, with the way to a usable file.
+/// The PEM labels that error messages can name, each with advice on how to get a usable file.
 const KNOWN: [(&str, &str); 12] = [
     (CERTIFICATE, ""),
     (PKCS8, ""),

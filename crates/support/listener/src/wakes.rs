@@ -15,7 +15,7 @@ pub(crate) struct Wakes {
 }
 
 impl Wakes {
-    /// Creates the note, which begins as woken, and its waker.
+    /// Creates the flag, initially set to woken, and the waker that sets it.
     pub(crate) fn new() -> (Arc<Self>, Waker) {
         let wakes = Arc::new(Self { is_woken: AtomicBool::new(true), task: AtomicWaker::new() });
         (Arc::clone(&wakes), wakes.into())

@@ -21,7 +21,7 @@ pub fn body(bytes: impl Into<Bytes>) -> Body {
     Full::new(bytes.into()).map_err(|never| match never {}).boxed()
 }
 
-/// Why there is no response. Only after `Http` may the server have the request.
+/// Why a request got no response. The server can have received it only in the case of `Http`.
 #[derive(Debug, thiserror::Error)]
 pub enum SendError<E = io::Error> {
     /// The route gave no connection.
@@ -60,7 +60,8 @@ impl<E: Send + 'static> Client<E> {
         self.send_or(request, None).await
     }
 
-    /// Sends a request that is safe to repeat. If a kept connection breaks, a new one gets it again.
+    /// Sends a request that is safe to repeat. If a reused connection breaks, sends it again on a
+    /// new one.
     pub async fn send_repeatable(&self, request: Request<Bytes>) -> Result<Reply<E>, SendError<E>> {
         self.send_or(request.clone().map(body), Some(request)).await
     }

@@ -120,7 +120,8 @@ pub(crate) struct Pool<E> {
     idle: Mutex<Vec<Connection>>,
 }
 
-/// Closes the connections that are idle since a time, unless it is forgotten.
+/// A guard that, when dropped, closes the pooled connections that have not been used since the
+/// given time. Forgetting the guard keeps them open.
 struct Suspicion<'a>(&'a Mutex<Vec<Connection>>, Duration);
 
 impl Drop for Suspicion<'_> {

@@ -32,7 +32,8 @@ pub trait Route: Send + Sync + 'static {
 
 /// The addresses that a server may have.
 pub enum Reach {
-    /// Any, since the operator has named it. With TLS, the connection goes through the proxy.
+    /// Any address, since the operator has named the server. With TLS, the connection goes through
+    /// the proxy.
     Named,
     /// Any address, without the proxy.
     Direct,

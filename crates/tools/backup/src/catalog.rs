@@ -14,7 +14,8 @@ use crate::parts::StoredPart;
 use crate::store::Store;
 use crate::{layout, parts};
 
-/// How much of an object is read for its header: first what nearly all need, and then the most.
+/// How many bytes of an object are read to get its header: first enough for nearly all headers,
+/// then enough for the largest.
 const START_BYTES: [u64; 2] = [64 << 10, HEADER_BYTES_MAX as u64 + 1024];
 /// How many headers are read at once.
 const READS: usize = 8;
@@ -50,7 +51,8 @@ pub struct End<'a> {
 }
 
 impl End<'_> {
-    /// A state that includes one of these needs nothing of the end.
+    /// Returns the places of this end. A state that includes any of them has all of the end's
+    /// changes.
     pub fn places(&self) -> Vec<Place> {
         let former = self.place.zip(self.former);
         let former = former.map(|(place, position)| Place { position, stretch: None, ..place });

@@ -18,7 +18,8 @@ const ATTEMPTS: u32 = 3;
 /// The most histories that a report can have. The newest are reported.
 const HISTORIES_MAX: usize = 256;
 
-/// Returns whether the Region of a snapshot remembers its stores.
+/// Returns whether the snapshot's Region version keeps records of its backup stores, which a
+/// comparison needs.
 pub fn is_possible(header: &Header) -> bool {
     header.region_version() >= RegionVersion::STORE_RECORDS
 }

@@ -24,7 +24,7 @@ use crate::{comparison, earlier};
 
 /// The shortest time between two parts. Each takes two of the 200 calls a second that a job has.
 const PACE: Duration = Duration::from_millis(11);
-/// The pause after a failure. That between attempts of a snapshot doubles, up to the maximum.
+/// The pause after a failure. Between attempts to take a snapshot, it doubles up to the maximum.
 const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_MAX: Duration = Duration::from_secs(16);
 /// How often a lasting failure is printed.

@@ -39,7 +39,7 @@ pub struct Manifest {
     /// The last snapshot that a recovery key opens. Retention keeps it.
     #[serde(default)]
     pub recoverable: Option<String>,
-    /// The snapshots of the ends that the Region lacked at the last run.
+    /// The last snapshots of the histories whose final changes the Region lacked at the last run.
     #[serde(default)]
     pub unmerged: Vec<String>,
 }

@@ -70,7 +70,8 @@ async fn begin(client: &Client, number: u64, is_confirmed: bool) -> Result<(), F
         confirm(client).await?;
     }
     let request = v1::ReplaceSecretsRequest { number };
-    // A repeated call would need another approval.
+    // The client repeats this call only if it was certainly not sent, because under the two-person
+    // rule a second call would need another approval.
     client.call(request).await?;
     Ok(())
 }

@@ -25,7 +25,8 @@ pub(crate) fn start_log(connect: &ConnectArgs) {
 #[derive(Clone, Copy, PartialEq)]
 pub(crate) enum Upkeep {
     Nothing,
-    /// The certificate is that of an earlier Region, which renews it.
+    /// Only the CA file. The certificate is shared with an earlier Region in the list, which renews
+    /// it.
     Authority,
     AuthorityAndCertificate,
 }

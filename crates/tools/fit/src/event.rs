@@ -145,7 +145,8 @@ impl<'a> Event<'a> {
         self.additional_event_data.as_ref().is_some_and(|it| it.keyward.is_some())
     }
 
-    /// Returns whether nothing that matters can have been left out, as a query does with its other columns.
+    /// Returns whether the event has all members that matter. The result of a query can lack some,
+    /// because it has only the selected columns.
     pub fn is_whole(&self) -> bool {
         match text(&self.event_source) {
             Some(KMS) if self.error_code.is_some() => true,
@@ -181,7 +182,8 @@ impl<'a> Event<'a> {
         ))
     }
 
-    /// Returns the pool, as [`Pool::of`] does. If the event lacks what decides it, the error is a guess.
+    /// Returns the pool, as [`Pool::of`] does. If the event lacks the deciding parameter, `Err`
+    /// holds a guess.
     pub fn pool(&self, operation: Operation) -> Result<Pool, Pool> {
         use Operation as O;
         let parameters = self.request_parameters.as_ref();

@@ -11,7 +11,7 @@ use crate::{Quotas, Source};
 
 /// A cell counts ticks for about two years, and a log can be longer.
 const CELL_LIFETIME: Duration = Duration::from_secs(30 * 86_400);
-/// The search for the growth ends within a percent.
+/// The rounds of bisection for the largest growth factor: enough for a precision of one percent.
 const GROWTH_ROUNDS: usize = 10;
 
 /// Counts calls in calendar windows, and remembers the fullest one.

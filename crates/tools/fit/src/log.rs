@@ -47,12 +47,14 @@ pub struct Source {
     pub pool: Pool,
     pub(crate) saving: Saving,
     pub(crate) is_pool_guessed: bool,
-    /// Whether no other call of the principal shows the kind of its key.
+    /// Whether the pool is still a guess, because no other call of the principal shows the kind of
+    /// key.
     pub(crate) is_pool_open: bool,
     pub(crate) was_throttled: bool,
     /// The limit that has throttled its calls, if the log names it.
     pub(crate) exceeded: Option<(u64, Window)>,
-    /// Whether its table has no column that could show that.
+    /// Whether the calls come from a table without a column for errors, so that throttling would
+    /// not show.
     pub(crate) hides_errors: bool,
     pub(crate) is_of_keyward: bool,
     has_arn: bool,

@@ -154,7 +154,8 @@ impl QuotaUse {
     }
 }
 
-/// Twice the busiest second admits all calls, wherever in their seconds they arrive.
+/// Suggests a limit for each principal. Twice the calls of its busiest second is enough to admit
+/// all calls, wherever within each second they arrive.
 fn suggestions(traffic: &Traffic<'_>) -> Vec<Suggestion> {
     let mut principals = BTreeMap::new();
     let indexes: Vec<usize> = traffic

@@ -26,7 +26,8 @@ pub struct Sighting {
     pub created_ms: Option<u64>,
 }
 
-/// The inode of a file, and when it was created if the file system knows that. No copy has both.
+/// A file's inode, and its creation time if the file system records that. A copy of the file
+/// differs in at least one of them.
 type FileId = (u64, Option<Duration>);
 
 fn id_of(file: &Metadata) -> FileId {

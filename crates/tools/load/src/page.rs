@@ -127,7 +127,8 @@ fn over_time(html: &mut String, report: &Report) {
     html.push_str(&chart("milliseconds", Scale::Log, lines).svg());
 }
 
-/// Returns the rate that was asked most of, unless it is so high that it would flatten the chart.
+/// Returns a line for the per-second quota with the highest demand relative to its limit, unless
+/// the limit is so high that it would flatten the chart.
 fn quota_line(report: &Report) -> Option<Line> {
     let demand = |quota: &QuotaCheck| quota.requested as f64 / quota.allowed.max(1) as f64;
     let rates =

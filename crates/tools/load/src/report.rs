@@ -474,7 +474,8 @@ fn client_is_limit(plan: &Plan, measured: &Measurement, delay_p99_ms: f64, cpu_u
     delays_matter(delay_p99_ms, latency_p99_ms, cpu_usage) || cpu_usage > CPU_USAGE_MAX || too_few
 }
 
-/// A busy machine delays even a client with little to do. Beside a slow server, that changes nothing.
+/// Returns whether start delays make the client the bottleneck. A busy machine delays even a nearly
+/// idle client, which does not matter if the server's latency is much higher.
 fn delays_matter(delay_ms: f64, latency_ms: f64, cpu_usage: f64) -> bool {
     delay_ms > START_DELAY_MAX_MS && (delay_ms > NEGLIGIBLE * latency_ms || cpu_usage > NEGLIGIBLE)
 }

@@ -147,7 +147,8 @@ pub struct Measurement {
     pub offered: u64,
     /// The number of calls that did not start because too many were in flight.
     pub dropped: u64,
-    /// How many more calls succeeded after the end than the warm-up left to succeed before it.
+    /// The counted calls that succeeded after the end of the run, minus the warm-up calls that
+    /// succeeded during the measurement.
     pub backlog: u64,
     /// The calls of each operation.
     pub by_operation: StatsByOperation,

@@ -18,7 +18,7 @@ pub struct Script {
 }
 
 impl Script {
-    /// Each call has its start, and the index of its target.
+    /// Creates a script. Each call is given as its start time and the index of its target.
     #[must_use]
     pub fn new(targets: Vec<Arc<Target>>, mut calls: Vec<(Duration, usize)>) -> Self {
         calls.sort_by_key(|(at, _)| *at);

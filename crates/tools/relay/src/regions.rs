@@ -91,7 +91,7 @@ impl Regions {
         Ok(())
     }
 
-    /// Makes an idempotent call. Only a multi-Region key is worth a call `with_fallbacks`.
+    /// Makes an idempotent call. Setting `with_fallbacks` is useful only for a multi-Region key.
     pub async fn call<T: Send, Fut: Future<Output = Result<T, CallError>> + Send>(
         &self,
         with_fallbacks: bool,

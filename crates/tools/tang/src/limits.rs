@@ -13,7 +13,7 @@ use crate::names::Name;
 
 pub(crate) const CONNECTIONS_MAX: usize = 8192;
 const CONNECTIONS_PER_ADDRESS: usize = 32;
-/// An address can use its rate of this long at once.
+/// The burst of an address: it may make this much time's worth of requests at once.
 const BURST: Duration = Duration::from_secs(5);
 /// The most requests that call the Region at once: in all, and for one name.
 const CALLING_MAX: (usize, usize) = (32, 8);

@@ -20,7 +20,8 @@ const RETRY_PAUSE: Duration = Duration::from_millis(250);
 #[derive(Debug)]
 pub(crate) struct Refusal {
     pub status: StatusCode,
-    /// The client sees it only if its request is wrong. Others name keys and principals.
+    /// The cause. The client sees it only if its request is at fault, because other causes name
+    /// keys and principals.
     pub cause: String,
 }
 

@@ -19,7 +19,8 @@ use crate::problem::Problem;
 
 /// How long the Region's description of a caller is cached.
 const PROFILE_LIFETIME: Duration = Duration::from_secs(60);
-/// A page does not wait longer for it, since the certificate has the name too.
+/// How long a page waits for the caller's profile. It is short, since the certificate has the
+/// caller's name too.
 const PROFILE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The identity behind a credential.
@@ -56,7 +57,8 @@ pub(crate) struct Credentials {
 }
 
 impl Credentials {
-    /// Fails if a credential is unusable for another reason than its age. Pages explain that one.
+    /// Reads the credentials. Fails if one is unusable, unless it has only expired, which the pages
+    /// explain.
     pub fn read(connect: &ConnectArgs) -> Result<Self, Failure> {
         let mut own = connect.clone();
         let (cert, key) = (own.operator_cert.take(), own.operator_key.take());

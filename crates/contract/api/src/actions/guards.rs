@@ -2,7 +2,8 @@
 
 use crate::guards::Rehearsal;
 
-/// The guards of an action. Its parameters declare what its record and its approver see.
+/// The checks that a call of an action must pass. What its audit record and its approver see is
+/// declared with its parameters instead.
 #[derive(Clone, Copy, Debug)]
 pub struct Guards {
     /// Who may call it.
@@ -19,7 +20,7 @@ pub struct Guards {
     pub retry: Retry,
 }
 
-/// Who may call an action. From [`Self::Closers`] on, operators may too.
+/// Who may call an action. [`Self::Closers`] and the variants after it also admit operators.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Callers {
     /// Every principal and session.
@@ -60,7 +61,8 @@ pub enum Callers {
 /// How far an action reaches over a link. A narrow link always limits the accounts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reach {
-    /// No policy of another Region's principal can allow it. That Region could write any.
+    /// The action is denied to principals of other Regions, whatever their policies say, because
+    /// their Region could write any policy.
     Home,
     /// The action reveals no more about a key than the caller's own call on that key would.
     Account,
@@ -77,7 +79,7 @@ pub enum Approval {
     Never,
     /// Only if the rule names the action.
     IfNamed,
-    /// Also if the rule names `IdentityChanges` or `Access`, or if an operator calls.
+    /// If the rule names the action, `IdentityChanges` or `Access`, or if an operator calls.
     InIdentityChanges,
     /// Always, regardless of what the rule names.
     Always,

@@ -35,7 +35,8 @@ impl<A: Call> Request<A> {
         Self { action: A::NAME.to_owned(), parameters: BTreeMap::new(), call: PhantomData }
     }
 
-    /// Turns an action on users into its twin for a `kind`: `User`, `Group` or `Role`.
+    /// Turns an action on users into the corresponding action for `kind`: `User`, `Group` or
+    /// `Role`.
     pub fn for_kind(self, kind: &str) -> Self {
         Self { action: A::NAME.replace("User", kind), ..self }
     }

@@ -137,7 +137,8 @@ lists! {
     AccessKeys.access_key_metadata: AccessKeyMetadata;
 }
 
-/// Returns a value in the place of its kind: user, group, role or policy.
+/// Returns an array with one slot each for user, group, role and policy, with `value` in the slot
+/// for `kind`.
 fn by_kind<T>(kind: EntityKind, value: T) -> [Option<T>; 4] {
     match kind {
         EntityKind::User | EntityKind::Service => [Some(value), None, None, None],

@@ -98,7 +98,7 @@ pub struct Places<T> {
 }
 
 impl<T: Ord> Places<T> {
-    /// Returns the place of a value, and adds it if it is new.
+    /// Returns the index of a value, and adds the value if it is new.
     pub fn of(&mut self, value: T) -> usize {
         let next = self.places.len();
         *self.places.entry(value).or_insert(next)
@@ -120,13 +120,13 @@ impl<T: Ord> Places<T> {
 }
 
 impl Places<String> {
-    /// Returns the place of a name that is there.
+    /// Returns the index of a name, if it has been added.
     #[must_use]
     pub fn find(&self, name: &str) -> Option<usize> {
         self.places.get(name).copied()
     }
 
-    /// Returns the places of the names with this prefix.
+    /// Returns the indices of the names with this prefix.
     pub fn starting_with(&self, prefix: &str) -> impl Iterator<Item = usize> {
         let later = self.places.range(prefix.to_owned()..);
         later.map_while(move |(name, place)| name.starts_with(prefix).then_some(*place))

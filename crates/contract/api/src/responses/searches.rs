@@ -87,7 +87,7 @@ pages! {
     FoundIdentities.identities: FoundIdentity;
 }
 
-/// A page that says what it does not cover.
+/// A page of search results that lists the gaps in what was searched.
 pub trait Searched: Paged {
     fn not_covered(&mut self) -> &mut Vec<String>;
 }

@@ -11,7 +11,8 @@ use crate::connection::account_in;
 
 const ALL: &[Reader] = &[Main, Owner, Affected];
 const BOTH_SIDES: &[Reader] = &[Main, Owner];
-/// The caller of a call that only affects an account is an operator, whom everybody may know.
+/// The readers that see the caller's ARN. Affected accounts do, because the caller is then an
+/// operator, whose identity is no secret.
 const KNOWS_CALLER: &[Reader] = &[Main, Affected];
 
 /// The members of an event, and who sees each. Nobody but operators sees any other. Among those are
@@ -66,7 +67,7 @@ const MEMBERS: &[(&str, &[Reader])] = &[
     ("additionalEventData/keyward/synchronized", &[Main]),
 ];
 
-/// Further members that the accounts see which an event of this name affects.
+/// Pairs of an event name and a further member that the affected accounts see in such events.
 const OF_EVENTS: &[(&str, &str)] = &[
     ("SetServiceScope", "requestParameters/principal"),
     ("SealBreakGlass", "requestParameters/threshold"),

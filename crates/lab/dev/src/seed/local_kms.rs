@@ -53,7 +53,7 @@ struct Families {
 struct KeyEntry {
     key_id: Option<String>,
     metadata: Option<Metadata>,
-    /// The newest form has the next two members in here.
+    /// In the newest file format, the next two members are nested in this one.
     material: Option<Box<Self>>,
     backing_keys: Option<Vec<String>>,
     private_key_pem: Option<String>,

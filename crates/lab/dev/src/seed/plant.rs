@@ -19,7 +19,8 @@ use crate::{DevRegion, POLL_INTERVAL, READY_TIMEOUT, retry};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Makes a call. What exists already is the work of an earlier attempt.
+/// Makes a call that creates something. If that exists already, an earlier attempt created it, so
+/// the call counts as successful.
 macro_rules! call {
     ($client:ident.$service:ident.$method:ident($request:expr)) => {
         Box::pin(retry::create(|| {

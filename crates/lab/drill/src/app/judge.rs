@@ -9,9 +9,10 @@ use super::sdk::Setting;
 use super::trial::{Operation, STREAK, Trial, calls, is_hit, is_served, keys, needed_keys, streak};
 use crate::application::{NotListening, Outcome};
 
-/// More attempts of one call multiply the load on a service that has too much.
+/// The most acceptable attempts of one call. More multiply the load on an overloaded service.
 const ATTEMPTS_MAX: usize = 11;
-/// A shorter pause between attempts is only the time that a client needs to send one.
+/// The shortest pause between attempts that counts as backoff. A client can need this long just to
+/// send the next attempt.
 const BACKOFF_MS_MIN: i64 = 25;
 const NO_CALL: &str = "it made no call during the fault; if it caches keys, raise --patience";
 const HIDDEN: &str = "it reported success although a call failed and no other took its place: it falls \
@@ -224,7 +225,7 @@ fn survives(operations: &[Operation], advice: &'static str) -> Judgment {
     }
 }
 
-/// Like [`survives`], for a rule. The calls that it has not selected prove nothing.
+/// Like [`survives`], for a fault rule. The check passes only if the rule hit at least one call.
 fn survives_rule(operations: &[Operation], advice: &'static str) -> Judgment {
     match survives(operations, advice) {
         it if it.grade == Grade::Passed && !operations.iter().any(Operation::is_hit) => {
@@ -287,7 +288,8 @@ fn stand_ins(served: &[Operation], needed: &BTreeSet<String>) -> Option<Vec<Stri
     (others.len() >= missing).then_some(others)
 }
 
-/// `lost` are the operations while the first Region was lost.
+/// Judges whether the keys that the application needs have replicas in `region`. `lost` are the
+/// operations that ran while the first Region was lost.
 pub fn replicas(
     used: usize,
     missing: &[&str],
@@ -322,7 +324,7 @@ fn explanation(served: &[Operation], usual: &[Operation]) -> &'static str {
         true => {
             "it calls for each operation, so it falls back on something outside KMS, or swallows the error"
         }
-        // A lost Region sees no attempt.
+        // Calls to a lost Region are not recorded, so the application may have tried it unseen.
         false => "a cache, a fallback outside KMS and a swallowed error all remain possible",
     }
 }

@@ -75,7 +75,7 @@ impl Results {
         });
     }
 
-    /// Returns whether a check applies. If not, it has its result.
+    /// Returns whether a check applies. If it does not, records that as its result.
     pub fn applies(&mut self, name: &str, key: Option<&str>) -> bool {
         let applies = self.accepted.reason(name, key, Grade::NotApplicable).is_none();
         if !applies {

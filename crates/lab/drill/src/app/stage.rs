@@ -138,7 +138,8 @@ impl Stage {
         }
     }
 
-    /// Runs operations until they are enough. Begins none once the patience has ended, except to reach `least`.
+    /// Runs operations until `is_enough` holds. Once the patience has run out, begins further ones
+    /// only until there are `least`.
     pub async fn operate(
         &mut self,
         least: usize,

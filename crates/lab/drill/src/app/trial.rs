@@ -82,7 +82,8 @@ pub fn streak(operations: &[Operation]) -> &[Operation] {
     &operations[operations.iter().rposition(|it| !it.succeeded()).map_or(0, |at| at + 1)..]
 }
 
-/// Returns whether a rule has selected the call. One that hangs is not marked yet.
+/// Returns whether a fault rule hit the call. A call that still hangs counts too, because it is not
+/// marked as injected yet.
 pub fn is_hit(call: &WatchedCall) -> bool {
     call.is_injected || call.ended_ms.is_none()
 }

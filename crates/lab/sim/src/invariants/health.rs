@@ -19,7 +19,7 @@ pub const GRACE: Duration = Duration::from_secs(10);
 const INTERVAL: Duration = Duration::from_secs(1);
 const RECOVERS_WITHIN: Duration = Duration::from_secs(60);
 
-/// When the first and the last call ended, of those that each node has failed in a row.
+/// For each node, when the first and the last call of its current run of failures ended.
 #[derive(Default)]
 pub struct Outages(Mutex<BTreeMap<NodeId, (Duration, Duration)>>);
 

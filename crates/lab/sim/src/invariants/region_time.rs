@@ -27,7 +27,7 @@ const BEHIND_MS_MAX: i64 = 120_000;
 pub struct RegionTimeCheck {
     /// The stamp and the clock offset that nodes showed, by the index of their last applied entry.
     stamps: BTreeMap<u64, (Timestamp, i64)>,
-    /// The most by which at least two clocks were ahead of the true time at once.
+    /// The largest lead over the true time that at least two clocks have had at once.
     ahead_ms: i64,
 }
 
@@ -35,7 +35,8 @@ impl RegionTimeCheck {
     pub(super) fn check(&mut self, cluster: &Cluster, model: &mut ReferenceModel) {
         let true_ms = cluster.wall_clocks.true_ms();
         if self.stamps.is_empty() {
-            // The first node was alone at the beginning.
+            // The Region began with only the first node, so Region time may have followed that
+            // node's clock, however far ahead it was.
             self.ahead_ms = cluster.wall_clocks.recent_lead_ms(0);
         }
         let ahead_ms = |machine| cluster.wall_clocks.recent_lead_ms(machine);

@@ -50,7 +50,8 @@ struct Operator {
     copies: [Option<Arc<Cluster>>; REGIONS],
     /// Whether all machines were off for longer than a waiting period. Certificates last for one.
     had_outage: bool,
-    /// For each Region that last started from an image without being told: the image's history.
+    /// For each Region that was last started from a disk image without being told so: the id of the
+    /// image's history.
     untold: [Option<[u8; 16]>; REGIONS],
 }
 
@@ -250,7 +251,8 @@ impl Operator {
         }
     }
 
-    /// Lets a waiting period pass in each Region that can know of its last return.
+    /// Lets a deletion's waiting period pass in each Region, except those that have not yet noticed
+    /// that they were started from old disks.
     async fn let_deletions_come_due(&mut self) {
         self.oracle.note_waiting_period();
         for at in 0..REGIONS {

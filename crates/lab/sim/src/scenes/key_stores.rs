@@ -171,7 +171,8 @@ impl Stage<'_> {
         Ok(machine)
     }
 
-    /// A key is disabled, and a store is disconnected. The seed decides which store has which.
+    /// Disables a key in one store, and disconnects the other store. The seed decides which is
+    /// which.
     async fn revocations(&mut self) -> Step {
         let mut devices = [Arc::clone(&self.token), Arc::clone(&self.proxy)];
         devices.rotate_left(self.context.rng.index(2));

@@ -50,7 +50,7 @@ impl SceneContext {
         Some(())
     }
 
-    /// In all three faults the leader keeps its lease, so only changes show them.
+    /// Injects three faults in which the leader keeps its lease, so that they affect only changes.
     pub(super) async fn stalled_changes(&mut self) -> Option<()> {
         let leader = self.leader().await?;
         let followers = <[usize; 2]>::from(self.others(leader)?);

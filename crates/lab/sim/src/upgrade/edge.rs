@@ -20,7 +20,8 @@ const VERSIONS_REQUEST: u8 = 18;
 const APP_RESPONSE: u8 = 9;
 const FAILED_RESPONSE: u8 = 10;
 const VERSIONS_RESPONSE: u8 = 11;
-/// Begins the response of another Region that is the text of an error. No record begins with it.
+/// The first byte of a response from another Region that holds an error text. No encoded record
+/// begins with this byte.
 const LINK_ERROR: u8 = 0;
 
 /// Returns the version of a message between nodes. That of a message of the kind `app` covers the

@@ -15,7 +15,8 @@ use super::{BenchCommand, keys};
 const SECONDS_MAX: u64 = 86_400;
 const SHORTER: &str = "choose a shorter period with --since and --until";
 
-/// Returns calls that draw on the same quota, with the spec of their signing key. No change has any.
+/// Returns a mix of calls that count against the same quota as `source`, and the spec of their
+/// signing key. Operations that change state have no such stand-in.
 fn stand_in(source: &Source) -> Option<(Mix, Option<KeySpec>)> {
     let mix = Mix::parse(source.operation.name()).ok()?;
     let spec = match (mix.operations().find(|it| !it.changes())?, source.pool) {

@@ -47,7 +47,8 @@ fn count(name: &str, value: Option<usize>, max: usize) -> Result<usize, PlanErro
 }
 
 impl Load {
-    /// Adds all but its calls. `calls` is their number in the loads before it.
+    /// Adds this load to the outline, except for its calls, and returns its schedule. `calls` is
+    /// the number of calls in the preceding loads.
     fn add_to(self, outline: &mut Outline, calls: f64) -> Result<Schedule, PlanError> {
         if self.name.len() > NAME_BYTES_MAX {
             return Err(PlanError(format!("name has over {NAME_BYTES_MAX} bytes")));

@@ -26,7 +26,8 @@ fn holds_something_else(path: &Path) -> bool {
         || file.len() > 0 && !has_certificate(path)
 }
 
-/// A damaged certificate counts, since the command can repair its file.
+/// Returns whether the file has a certificate. A damaged one counts, since the command can repair
+/// the file.
 fn has_certificate(path: &Path) -> bool {
     Input::file(path, Kind::PEM).is_ok_and(|file| {
         file.authorities().is_ok() || file.text().is_ok_and(|text| text.contains("-----BEGIN "))

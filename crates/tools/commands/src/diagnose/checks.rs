@@ -26,12 +26,13 @@ pub struct Limits {
 #[derive(Default)]
 struct Check {
     findings: Vec<Finding>,
-    /// The conditions that need no further finding from the nodes' status.
+    /// The conditions that a check has already reported, so that the nodes' status does not repeat
+    /// them.
     explained: Vec<Condition>,
 }
 
 impl Check {
-    /// Runs a check. It returns the text for the case that it has found nothing.
+    /// Runs a check. The closure returns the text to show if the check finds no problem.
     fn run<T>(
         &mut self,
         check: &'static str,

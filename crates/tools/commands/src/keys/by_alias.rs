@@ -28,7 +28,8 @@ pub(crate) async fn resolve(
 }
 
 impl KeyCommand {
-    /// Returns the key, unless the Region resolves its alias. Policies can then test that alias.
+    /// Returns the command's key argument if the client must resolve an alias in it. Otherwise the
+    /// Region resolves the alias, so that policies can test it.
     pub(super) fn managed_key(&mut self) -> Option<&mut String> {
         match self {
             Self::Replicate { key_id, .. }

@@ -30,7 +30,8 @@ use super::KeyArg;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const RESPONSE_BYTES_MAX: usize = 64 << 20;
-/// Tells a second run that an object is this one, and not another server's with the same id.
+/// The attribute that records where an object came from. With it, a second run can tell its own
+/// copy from another server's object with the same id.
 const ORIGIN: &str = "y-Imported From";
 
 /// The options of `keyward kmip import`.
@@ -184,7 +185,8 @@ fn copy_of(
     Ok(request)
 }
 
-/// Stores an object, and says what has happened. Fails if no other object would fare better.
+/// Stores an object, and returns the outcome. The inner error concerns only this object. The outer
+/// one would recur for every other object.
 async fn store(
     client: &Client,
     request: v1::CreateObjectRequest,

@@ -15,7 +15,8 @@ use crate::all_regions::{self, RegionReport, print_reports, region_client};
 /// The keys to enable or disable in one Region.
 #[derive(Default)]
 struct Wanted {
-    /// Whether the Region has keys of the name. Otherwise a name that is spelled the same is another one.
+    /// Whether the Region has replicas of the name's keys. If not, an identical name there is
+    /// unrelated.
     has_name: bool,
     /// Replicas, which may have no alias there yet.
     ids: BTreeSet<String>,

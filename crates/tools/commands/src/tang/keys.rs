@@ -295,7 +295,7 @@ impl Maker {
         Ok(())
     }
 
-    /// Returns the ends of the aliases that a key needs for its volumes.
+    /// Returns a key's thumbprints. Volumes need an alias that ends with each of them.
     async fn thumbprints(&self, key: &Key) -> Result<Vec<String>, Failure> {
         if key.is(KeyState::PendingImport) {
             let is_thumbprint = |end: &&str| Role::ALL.iter().all(|role| role.name() != *end);

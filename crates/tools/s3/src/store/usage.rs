@@ -146,7 +146,7 @@ impl Store {
         Ok(Reservation { accounts: self.accounts.clone(), account: bucket.owner.clone(), amount })
     }
 
-    /// Gives up files that the index has stopped referring to.
+    /// Discards files that the index no longer refers to, and deducts them from the owner's usage.
     pub(super) fn free(&self, bucket: &Bucket, contents: Vec<Content>) {
         self.accounts.lock().release(&bucket.owner, Usage::of(&contents));
         self.discard(contents);

@@ -9,7 +9,7 @@ use super::is_invisible;
 #[derive(Clone)]
 pub(crate) struct Shell {
     start: String,
-    /// The arguments from the first one that would be taken for an option.
+    /// The first argument that would be mistaken for an option, and all arguments after it.
     end: String,
 }
 

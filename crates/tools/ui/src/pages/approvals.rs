@@ -58,7 +58,8 @@ impl Approval {
         Link::to("/approvals").then(self.open.approval_id.as_str())
     }
 
-    /// Returns the waiting period, if the user asks here for what the console's form would send.
+    /// Returns the waiting period if this is the user's own request to delete a key, in the form
+    /// that the console would send.
     fn own_deletion(&self, user: &Actor) -> Option<&str> {
         let is_own = self.open.operation == "ScheduleKeyDeletion"
             && self.open.requester == user.arn()

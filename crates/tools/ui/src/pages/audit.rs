@@ -44,7 +44,7 @@ const ALIAS_TIME: Duration = Duration::from_millis(150);
 /// Other pages wait longer: an approver must recognize the key, also over a slow link.
 const OTHER_PAGES_ALIAS_TIME: Duration = Duration::from_secs(3);
 
-/// The parameters of a search that goes on: its cursor, the rows that it lacks, and its notes.
+/// The parameters that resume a search: its cursor, the number of rows still needed, and its notes.
 const FROM: &str = "_from";
 const WANTED: &str = "_rows";
 const NOTES: &str = "_search";

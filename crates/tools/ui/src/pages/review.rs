@@ -20,7 +20,7 @@ const KEYS_MAX: usize = 100_000;
 /// The parameter that asks only for the progress, which needs no call.
 const PROGRESS: &str = "progress";
 
-/// The last step of the one review that can run.
+/// The progress text of the running review, if any. Only one review can run at a time.
 #[derive(Default)]
 pub(crate) struct Memory(Mutex<Option<String>>);
 

@@ -67,7 +67,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     Ok(page.body(layout(result)).into())
 }
 
-/// The Region's messages name the options of the command.
+/// Rewords an error for the form, because the Region's messages name command-line options.
 fn in_words_of_form(problem: Problem) -> Problem {
     match problem.reason() {
         Reason::NeedsKey => {

@@ -22,7 +22,7 @@ pub(super) fn recovery_key() -> RecoverySecret {
 pub(super) struct BackupStore {
     pub snapshots: Vec<(Header, Vec<u8>)>,
     pub parts: Vec<Part>,
-    /// Whether it is the directory below a volume that is not mounted.
+    /// Whether the store is just the mount point of a volume that is not mounted.
     pub is_bare: bool,
     /// Whether it throttles every request.
     pub is_down: bool,

@@ -13,7 +13,8 @@ use redb::backends::FileBackend;
 use super::{INDEX_FILE, checked, failed, with_crc};
 use crate::error::{StoreError, StoreResult};
 
-/// A copy of the header. It is written only while the header is on disk, and the other way round.
+/// The file with a copy of the index's header. Each of the two is written only while the other is
+/// safely on disk.
 const HEADER_FILE: &str = "index.header";
 const HEADER_BYTES: usize = 512;
 /// The header begins with a constant of this size. The next byte changes with each commit, and when
@@ -24,7 +25,7 @@ const MAGIC_BYTES: usize = 9;
 pub struct IndexFile {
     file: FileBackend,
     copy: File,
-    /// The byte after the constant, as it is in the copy.
+    /// The header's flags byte, which follows the magic number, as last written to the copy.
     copied_flags: Mutex<Option<u8>>,
 }
 

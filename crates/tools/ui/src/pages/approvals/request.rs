@@ -255,7 +255,8 @@ fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
     }
 }
 
-/// The field never gets the request's own hash: its purpose is a second source.
+/// Shows the field for the hash of the holder's key. It is never prefilled from the request,
+/// because the hash must come from an independent source.
 fn holder_key(visit: &Visit) -> Markup {
     html! {
         label.field {

@@ -63,7 +63,8 @@ impl<'a> Ranking<'a> {
         Ok(Self { visit, period, by, column, skipped })
     }
 
-    /// Within the whole page, it ranks only the report's first page, and the script fetches the rest.
+    /// Shows the ranking. As part of a whole page, it ranks only the report's first page, and the
+    /// script fetches the rest.
     pub async fn show(&self, part: &Part<'_>) -> Result<(Markup, Follow), Problem> {
         let request = self.period.request(self.visit.now(), self.by);
         let (mut leaders, mut marker) = (Leaders::default(), None);

@@ -83,7 +83,8 @@ impl Period {
     }
 }
 
-/// Fails unless the actor may call GetUsage. Unlike an attempt, it leaves no denial behind.
+/// Fails unless the actor may call GetUsage. Unlike trying the call, this leaves no denial in the
+/// audit trail.
 pub(crate) async fn check_permission(actor: &Actor) -> Result<(), Problem> {
     const ACTION: &str = "keyward:GetUsage";
     if actor.profile.is_operator == Some(true) {

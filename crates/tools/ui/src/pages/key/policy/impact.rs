@@ -165,7 +165,7 @@ fn one(visit: &Visit, key: &Key, change: &AccessChange) -> Markup {
     }
 }
 
-/// Names those who get the same as a role.
+/// Lists the callers that are affected like a role, because they can assume it.
 pub(crate) fn assumers(found: Option<&Assumers>) -> Markup {
     html! {
         @if let Some(found) = found {
