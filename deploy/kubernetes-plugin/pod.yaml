@@ -19,7 +19,7 @@ spec:
     seccompProfile: {type: RuntimeDefault}
   containers:
     - name: plugin
-      image: keyward:0.19.0
+      image: keyward:0.20.0
       args:
         - kubernetes-plugin
         - --endpoint=kms-1.example.com:7100,kms-2.example.com:7100,kms-3.example.com:7100
