@@ -208,6 +208,7 @@ def test_kmip_is_served_only_with_its_port(tmp_path):
     assert {"name": "KEYWARD_KMIP_LISTEN", "value": "0.0.0.0:5696"} in node["env"]
 
 
+@pytest.mark.integration
 def test_upgrade_rollback_and_reinstall_keep_the_secrets(namespace, tmp_path):
     def secrets():
         return {name: namespace.secret(f"keyward-{name}") for name in ["bootstrap", "operator", "backup"]}
