@@ -4,7 +4,7 @@
 FROM rust:1.95-bookworm AS build
 WORKDIR /src
 COPY . .
-RUN make build LTO=fat && deploy/package/image-root.sh target/release /image
+RUN make build LTO=fat PGO=true && deploy/package/image-root.sh target/pgo/bin /image
 
 # deploy/package/image.py reads this stage.
 FROM scratch

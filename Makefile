@@ -29,7 +29,7 @@ export AWS_EC2_METADATA_DISABLED = true
 IS_SHIPPED = $(filter package test-package bench,$(MAKECMDGOALS))
 LTO = $(if $(IS_SHIPPED),fat,false)
 export CARGO_PROFILE_RELEASE_LTO ?= $(LTO)
-export PGO ?= false
+export PGO ?= $(if $(IS_SHIPPED),true,false)
 WITH_PROFILE = $(filter true,$(PGO))
 RELEASE = $(if $(WITH_PROFILE),target/pgo/bin,target/release)
 
