@@ -26,10 +26,13 @@ OPERATIONS = $(wildcard $(patsubst %,tests/clients/test_%.py,addresses backup* b
 export AWS_EC2_METADATA_DISABLED = true
 # Link-time and profile-guided optimisation (docs/decisions/0035-link-time-optimisation.md).
 # `LTO=fat` or `LTO=false`, and `PGO=true` or `PGO=false`, override these defaults.
-IS_SHIPPED = $(filter package test-package bench,$(MAKECMDGOALS))
+IS_SHIPPED = $(filter package test-package bench bench-quick,$(MAKECMDGOALS))
 LTO = $(if $(IS_SHIPPED),fat,false)
 export CARGO_PROFILE_RELEASE_LTO ?= $(LTO)
 export PGO ?= $(if $(IS_SHIPPED),true,false)
+ifeq ($(filter true false,$(PGO)),)
+$(error PGO is '$(PGO)': use PGO=true or PGO=false)
+endif
 WITH_PROFILE = $(filter true,$(PGO))
 RELEASE = $(if $(WITH_PROFILE),target/pgo/bin,target/release)
 
@@ -233,8 +236,8 @@ advisories: ## Check: Check the dependencies for known vulnerabilities (needs th
 bench: build setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	BENCH_BINARY=$(abspath $(RELEASE))/keyward python3 -B benches/figures.py $(ONLY)
 
-bench-quick: setup-release ## Measure: Compare the cost of calls with an echo server, in under two minutes; fails on a regression
-	python3 -B benches/figures.py --check quick
+bench-quick: build ## Measure: Compare the cost of calls with an echo server, in two minutes after the build; fails on a regression
+	BENCH_BINARY=$(abspath $(RELEASE))/keyward python3 -B benches/figures.py --check quick
 
 # Measure what SSE-KMS costs and what Bucket Keys save; fails if a target is missed.
 bench-s3: build $(BOTO3_VENV)/ready
