@@ -1,14 +1,18 @@
 """A node throttles the cheap calls that it is too late for, whichever client sends them."""
 
 import contextlib
+import os
+import signal
 import socket
 import ssl
 import struct
+import threading
+from concurrent.futures import ThreadPoolExecutor
 
 import pytest
 import stubs
 from history_support import Site
-from support import REGION, TIMEOUT_SECONDS, Regions
+from support import REGION, TIMEOUT_SECONDS, Regions, run, wait_until
 
 DATA, HEADERS, SETTINGS = 0, 1, 4
 END_STREAM, END_HEADERS = 1, 4
@@ -18,7 +22,7 @@ CONNECTIONS, CALLS = 6, 500
 
 @pytest.fixture(scope="module")
 def regions(binary):
-    with Regions(binary, names=[REGION], flag="--region") as started:
+    with Regions(binary, names=[REGION]) as started:
         yield started
 
 
@@ -60,12 +64,31 @@ def flood(env, timeout):
     return served
 
 
+@contextlib.contextmanager
+def slowed(site):
+    """Stops the node again and again, for longer than a call may wait. So even a fast machine falls behind."""
+    node, done = int(run("pgrep", "-f", f"dev node --config {site.node}/")), threading.Event()
+
+    def interrupt():
+        while not done.wait(0.01):
+            os.kill(node, signal.SIGSTOP)
+            done.wait(0.06)
+            os.kill(node, signal.SIGCONT)
+
+    with ThreadPoolExecutor() as pool:
+        interrupting = pool.submit(interrupt)
+        try:
+            yield
+        finally:
+            done.set()
+        interrupting.result()
+
+
 def test_a_flood_is_served_if_it_has_time_and_throttled_if_not(regions):
-    env = regions.env[REGION]
+    env, site = regions.env[REGION], Site(regions, REGION)
     assert flood(env, "60S") == CONNECTIONS * CALLS
-    # The machine's speed decides which timeout is enough for only some calls.
-    timeouts = ["100m", "400m", "25m", "1600m"] * 4
-    assert any(0 < flood(env, timeout) < CONNECTIONS * CALLS for timeout in timeouts)
-    found = Site(regions, REGION).run("audit query --event GenerateRandom --error ThrottlingException --limit 1")
+    with slowed(site):
+        wait_until(lambda: 0 < flood(env, "200m") < CONNECTIONS * CALLS)
+    found = site.run("audit query --event GenerateRandom --error ThrottlingException --limit 1")
     assert "this node is overloaded" in found.stdout
     assert flood(env, "60S") == CONNECTIONS * CALLS
