@@ -1,6 +1,7 @@
 """KMIP's clients never retry, and cannot replace a lost key (docs/develop/kmip.md)."""
 
 import concurrent.futures
+import datetime
 import os
 import threading
 
@@ -61,15 +62,17 @@ def test_scheduling_a_deletion_shows_the_objects_and_the_last_uses_on_all_nodes_
         client = Client(site)
         ids = {it: client.keyward(f"create --name {it}")["ObjectId"] for it in ["early", "late", "described", "idle"]}
         client.connect(endpoint_of(client, 2)).content(ids["early"])
+        after_early = regions.time_in(seconds=1)
         assert "Digest" in client.connect().attributes(ids["described"])
         kill_all(site)
-        regions.advance_clock(days=2)
+        wait_until(lambda: regions.time_in() > after_early)
         cipher = {"block_cipher_mode": enums.BlockCipherMode.GCM, "random_iv": True}
         client.connect(endpoint_of(client, 3))("encrypt", ids["late"], cryptographic_parameters=cipher, data=b"text")
         shown = site(f"key schedule-deletion {client.key}")
         uses = {it["Name"]: it["LastUsedDate"] for it in shown["Objects"]}
         assert (shown["ObjectCount"], uses["described"], uses["idle"]) == (4, None, None)
-        assert uses["early"][:10] < uses["late"][:10] and uses["late"] <= shown["LastUsedDate"]
+        early, late = (datetime.datetime.fromisoformat(uses[it]).replace(microsecond=0) for it in ["early", "late"])
+        assert early <= after_early and early < late and uses["late"] <= shown["LastUsedDate"]
         assert client.keyward(f"show {ids['early']}")["LastUsedDate"] == uses["early"]
 
 
