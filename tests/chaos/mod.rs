@@ -84,7 +84,7 @@ fn env_number(name: &str) -> Option<u64> {
 
 impl Chaos {
     /// Returns None, and skips the test, if this machine cannot inject all faults.
-    async fn new(seed: u64) -> Option<Self> {
+    async fn new(seed: u64, duration: Duration) -> Option<Self> {
         if !has_faketime() {
             return None;
         }
@@ -99,7 +99,7 @@ impl Chaos {
         let rng = SimRng::new(seed, RngStream::Fault(0));
         let mut chaos = Self { machines, links, rng, history: Arc::default() };
         for node in 1..=3 {
-            if !chaos.mount_data_disk(node) {
+            if !chaos.mount_data_disk(node, duration) {
                 skip("a small file system cannot be mounted here: that needs root");
                 return None;
             }
@@ -118,10 +118,12 @@ impl Chaos {
         self.machines.etc(node).join("data")
     }
 
-    /// Mounts a disk of 200 MB for a node's data.
-    fn mount_data_disk(&self, node: usize) -> bool {
+    /// Mounts a small disk for a node's data, with room for the audit trail of the whole test. The
+    /// trail grows by about 0.15 MB a second.
+    fn mount_data_disk(&self, node: usize, duration: Duration) -> bool {
         fs::create_dir_all(self.data(node)).expect("a directory");
-        let mount = ["-t", "tmpfs", "-o", "size=200m,mode=700", "tmpfs"];
+        let options = format!("size={}m,mode=700", 200 + duration.as_secs() / 2);
+        let mount = ["-t", "tmpfs", "-o", &options, "tmpfs"];
         let mut command = Command::new("mount");
         command.args(mount).arg(self.data(node)).status().is_ok_and(|status| status.success())
     }
@@ -243,7 +245,7 @@ async fn random_faults_lose_no_acknowledged_change() {
     let seed = env_number("KEYWARD_CHAOS_SEED").unwrap_or(SEED);
     let duration = Duration::from_secs(env_number("KEYWARD_CHAOS_SECONDS").unwrap_or(SECONDS));
     println!("KEYWARD_CHAOS_SEED={seed}");
-    let Some(mut chaos) = Chaos::new(seed).await else { return };
+    let Some(mut chaos) = Chaos::new(seed, duration).await else { return };
     let clients = Arc::new(Clients::new(&chaos.machines, Arc::clone(&chaos.history), seed));
     clients.start().await;
     let quota_load = QuotaLoad::start(&chaos.machines);
