@@ -384,7 +384,10 @@ def passes(root: Path, benchmark: Benchmark, now: Run, succeeded: bool) -> bool:
     worse = regressions(benchmark.name, now, read_runs(root).get(benchmark.name))
     for name in worse:
         print(f"regression in {benchmark.name}: {name}", flush=True)
-    return not worse and (succeeded or any(figure.limit.endswith(MISSED) for figure in now.figures))
+    misses_only_targets = not worse and any(figure.limit.endswith(MISSED) for figure in now.figures)
+    if misses_only_targets:
+        print(f"no regression in {benchmark.name}: it misses only targets that no recorded run has met", flush=True)
+    return misses_only_targets or (succeeded and not worse)
 
 
 def update(root: Path, benchmarks: Sequence[Benchmark], names: Sequence[str], hardware: str, build: str) -> list[str]:
