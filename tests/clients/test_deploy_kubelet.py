@@ -118,7 +118,16 @@ def test_the_rendered_chart_is_applied_again_and_gets_a_new_image_under_load(ope
 
 def test_a_volume_a_majority_and_all_volumes_are_lost(operator):
     def lose(*pods):
-        operator.shell("kubectl delete " + " ".join(f"pvc/data-{pod} pvc/audit-{pod} pod/{pod}" for pod in pods))
+        def is_replaced():
+            assert before.isdisjoint(uids())
+
+        def uids():
+            return {operator.namespace.pod(pod)["metadata"]["uid"] for pod in pods}
+
+        before, names = uids(), " ".join(f"pvc/data-{pod} pvc/audit-{pod} pod/{pod}" for pod in pods)
+        # kubectl can wait without end if the StatefulSet creates an object of the same name meanwhile.
+        operator.shell(f"kubectl delete --wait=false {names}")
+        eventually(is_replaced)
         operator.shell("kubectl wait statefulset/keyward --timeout=5m '--for=jsonpath={.status.availableReplicas}=0'")
 
     operator.shell("keyward recovery-key create recovery.key")
