@@ -54,6 +54,8 @@ impl RegionVersion {
     pub const GRADUAL_EXPIRY: Self = Self(18);
     /// Added objects, and the clients and the certificate of KMIP.
     pub const OBJECTS: Self = Self(18);
+    /// A late part of a Region's feed only restricts its principals.
+    pub const LATE_FEEDS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

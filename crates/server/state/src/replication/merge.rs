@@ -100,8 +100,12 @@ impl Tx<'_, ReplicationPart> {
         }
         self.merge_home_entities(from, entities, has_returned);
         self.identities().remove_expired_sessions();
+        let is_behind = peer.cursor.history == cursor.history && peer.cursor.index > cursor.index;
+        // A late part lacks the newest certificates, which would then count as superseded.
+        let is_late = is_behind && self.state.version() >= RegionVersion::LATE_FEEDS;
+        let sender = Some(&peer.region_id).filter(|_| !is_late);
         for principal in principals {
-            self.identities().merge_principal(&peer.region_id, principal);
+            self.identities().merge_principal(sender, principal);
         }
         for authority in authorities {
             self.certificates().merge_authority(&peer.region_id, authority);
@@ -109,7 +113,6 @@ impl Tx<'_, ReplicationPart> {
         for update in access_keys {
             self.identities().merge_access_key(&peer.region_id, update);
         }
-        let is_behind = peer.cursor.history == cursor.history && peer.cursor.index > cursor.index;
         if version > peer.version && peer.cursor.index > 0 {
             // The earlier parts lacked the fields of this version, so the feed is read again.
             let cursor = Cursor { index: 0, ..peer.cursor };

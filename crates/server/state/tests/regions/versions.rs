@@ -91,33 +91,32 @@ impl TestRegion {
 
     /// Pulls the principals of another Region over a link of this version, until there is no change.
     fn pull_in(&mut self, version: RegionVersion, other: &Self) {
-        let (from, history) = (region_name(other.number), other.state.history_id());
-        loop {
-            let peer = self.state.peer_region(&from).expect("a link");
-            let rows: Vec<FeedEntry<'_>> = other.state.feed_after(peer.cursor.index).collect();
-            if rows.is_empty() && peer.version == version {
-                return;
-            }
-            let sent: Vec<_> =
-                rows.iter().filter_map(|row| other.state.replicated_principal(row)).collect();
-            let message = codec::encode_for(version, &sent).expect("a message");
-            let merge = Command::MergeFeed {
-                from: from.clone(),
-                cursor: Cursor {
-                    history,
-                    index: other.state.feed_head(),
-                    made: Timestamp(0),
-                    run: 0,
-                },
-                keys: Vec::new(),
-                principals: codec::decode(&message).expect("principals"),
-                authorities: Vec::new(),
-                access_keys: Vec::new(),
-                entities: Vec::new(),
-                version,
-            };
+        while let Some(merge) = self.next_principals(version, other) {
             self.run(merge).expect("merged");
         }
+    }
+
+    /// Returns the command that merges the principals that have changed in another Region.
+    fn next_principals(&self, version: RegionVersion, other: &Self) -> Option<Command> {
+        let (from, history) = (region_name(other.number), other.state.history_id());
+        let peer = self.state.peer_region(&from).expect("a link");
+        let rows: Vec<FeedEntry<'_>> = other.state.feed_after(peer.cursor.index).collect();
+        if rows.is_empty() && peer.version == version {
+            return None;
+        }
+        let sent: Vec<_> =
+            rows.iter().filter_map(|row| other.state.replicated_principal(row)).collect();
+        let message = codec::encode_for(version, &sent).expect("a message");
+        Some(Command::MergeFeed {
+            from,
+            cursor: Cursor { history, index: other.state.feed_head(), made: Timestamp(0), run: 0 },
+            keys: Vec::new(),
+            principals: codec::decode(&message).expect("principals"),
+            authorities: Vec::new(),
+            access_keys: Vec::new(),
+            entities: Vec::new(),
+            version,
+        })
     }
 }
 
@@ -212,6 +211,22 @@ fn all_regions_accept_two_certificates_of_a_family_however_often_it_is_renewed()
     home.issue(255);
     assert_eq!(home.valid(), [249, 250, 255]);
     assert!(State::load(&home.store).expect("loaded") == home.state);
+}
+
+#[test]
+fn a_late_part_of_the_feed_does_not_end_a_certificate_that_was_issued_after_it() {
+    let (mut home, mut other) = (TestRegion::with_guards(0), TestRegion::new(1));
+    let finalize = Command::FinalizeUpgrade { version: RegionVersion::NEWEST, nodes: [1].into() };
+    other.run(finalize).expect("finalized");
+    home.issue(1);
+    other.pull_in(RegionVersion::GUARDS, &home);
+    home.supersede(1, 2).expect("renewed");
+    // A former leader has read this part, and proposes it after its successor has read on.
+    let late = other.next_principals(RegionVersion::GUARDS, &home).expect("a change");
+    home.supersede(2, 3).expect("renewed");
+    other.pull_in(RegionVersion::GUARDS, &home);
+    other.run(late).expect("merged");
+    assert_eq!((home.valid(), other.valid()), (vec![2, 3], vec![2, 3]));
 }
 
 #[test]

@@ -307,12 +307,12 @@ impl Tx<'_, IdentitiesPart> {
         known.end_revoked_families();
     }
 
-    /// Merges a principal that the Region `from_id` replicates.
+    /// Merges a principal that the Region `from_id` replicates. An outdated update has no sender.
     ///
     /// An update from the home Region creates the row and may grant access. An update from any
     /// other Region, even a malicious one, only restricts a principal that is known here. So no
     /// Region can enable or certify a principal of another Region.
-    pub(crate) fn merge_principal(&mut self, from_id: &HomeId, update: &ForeignPrincipal) {
+    pub(crate) fn merge_principal(&mut self, from_id: Option<&HomeId>, update: &ForeignPrincipal) {
         let arn = &update.principal.arn;
         if self.state.region.as_ref().is_some_and(|facts| facts.region_id == update.home_id) {
             let Some(known) = self.state.principal(arn).map(|own| Principal::clone(own)) else {
@@ -327,7 +327,7 @@ impl Tx<'_, IdentitiesPart> {
         }
         let known = self.state.foreign_principal(arn, &update.home_id);
         let known = known.map(|row| ForeignPrincipal::clone(row));
-        let from_home = update.home_id == *from_id;
+        let from_home = from_id == Some(&update.home_id);
         let Some(mut row) = known.clone().or_else(|| from_home.then(|| update.clone())) else {
             return;
         };
