@@ -9,7 +9,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -33,6 +33,9 @@ export PGO ?= $(if $(IS_SHIPPED),true,false)
 ifeq ($(filter true false,$(PGO)),)
 $(error PGO is '$(PGO)': use PGO=true or PGO=false)
 endif
+ifeq ($(filter fat false thin true off,$(LTO)),)
+$(error LTO is '$(LTO)': use LTO=fat or LTO=false)
+endif
 WITH_PROFILE = $(filter true,$(PGO))
 RELEASE = $(if $(WITH_PROFILE),target/pgo/bin,target/release)
 
@@ -41,6 +44,7 @@ help:
 		echo "$$group"; \
 		sed -n "s/^\([a-z0-9-]*\):.*## $$group: /  make \1\t/p" Makefile | expand -t 26; \
 	done
+	@echo "Packages and benchmarks are fully optimised. PGO=false and LTO=false make their build shorter."
 	@echo "The Makefile has further targets, for parts of the tests and for single benchmarks."
 
 setup: ## Build: Install what a build needs; afterwards plain cargo works
@@ -233,7 +237,11 @@ deny:
 advisories: ## Check: Check the dependencies for known vulnerabilities (needs the network)
 	deploy/tool.sh cargo-deny --locked check advisories
 
-bench: build setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
+# Rejects a mistyped name before the build.
+bench-names:
+	@python3 -B benches/figures.py --dry-run $(ONLY)
+
+bench: bench-names build setup-long ## Measure: Run the benchmarks, and rewrite docs/reference/figures.md; takes an hour after the build. ONLY=keys runs one
 	BENCH_BINARY=$(abspath $(RELEASE))/keyward python3 -B benches/figures.py $(ONLY)
 
 bench-quick: build ## Measure: Compare the cost of calls with an echo server, in two minutes after the build; fails on a regression

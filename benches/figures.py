@@ -45,7 +45,7 @@ TARGETS_HEADER = """# Performance targets
 Keyward's developers aim for these targets. They are not promises to users. Each verdict is that of the last recorded run,
 and links to its figures. A target is *undecided* if it lies within the interval of that measurement.
 
-Many other figures have a threshold that today's code meets. Their benchmark fails if a [regression](performance.md#how-the-figures-are-measured) crosses it.
+Many other figures have a limit that today's code meets. Their benchmark fails if a [regression](performance.md#how-the-figures-are-measured) crosses it.
 """
 
 
@@ -381,9 +381,13 @@ def regressions(name: str, now: Run, last: Run | None) -> list[str]:
 def passes(root: Path, benchmark: Benchmark, now: Run, succeeded: bool) -> bool:
     """Some benchmarks fail whenever they miss a limit, and others never do. So the figures decide."""
     check_sentences(benchmark.name, now.figures)
-    worse = regressions(benchmark.name, now, read_runs(root).get(benchmark.name))
+    last = read_runs(root).get(benchmark.name)
+    worse = regressions(benchmark.name, now, last)
+    values, recorded = ({one.name: one.value for one in run.figures} if run else {} for run in (now, last))
     for name in worse:
-        print(f"regression in {benchmark.name}: {name}", flush=True)
+        print(f"regression in {benchmark.name}: {name}: {values[name]}; recorded: {recorded.get(name)}", flush=True)
+    if worse:
+        print("Other load on the machine raises ratios. docs/internals/performance.md has the rules.", flush=True)
     misses_only_targets = not worse and any(figure.limit.endswith(MISSED) for figure in now.figures)
     if misses_only_targets:
         print(f"no regression in {benchmark.name}: it misses only targets that no recorded run has met", flush=True)
@@ -421,10 +425,13 @@ def main() -> None:
     parser = argparse.ArgumentParser(description="Runs benchmarks, and rewrites their sections of the figures.")
     parser.add_argument("names", nargs="*", metavar="NAME", help=f"{', '.join(known)} (default: all)")
     parser.add_argument("--check", action="store_true", help="only compare with the recorded figures")
+    parser.add_argument("--dry-run", action="store_true", help="only check the names")
     arguments = parser.parse_args()
     names = arguments.names or known
     if unknown := [name for name in names if name not in known]:
         parser.error(f"no benchmark is named {', '.join(unknown)}: choose from {', '.join(known)}")
+    if arguments.dry_run:
+        return
     hardware = describe_hardware(Path("/proc/cpuinfo").read_text(), len(os.sched_getaffinity(0)))
     if arguments.check:
         measured = ((one, *measure(one)) for one in BENCHMARKS if one.name in names)

@@ -53,12 +53,12 @@ TARGETS = [
     Target(
         "restart",
         "restart, compared with 0.19.0",
-        "A node with a million keys restarts in 0.5 of the time that 0.19.0 takes.",
+        "A node with a million keys restarts in 0.5 of the time that release 0.19.0 takes.",
     ),
     Target(
         "overload",
         "successful calls at three times capacity",
-        "When many SDKs send three times a node's capacity, 70% of that capacity still succeeds in time.",
+        "When many SDKs send three times a node's capacity, 70% of that capacity still succeeds before the deadline.",
     ),
     Target(
         "strain",
@@ -93,12 +93,12 @@ TARGETS = [
     Target(
         "strain",
         "replication at 80 ms",
-        "Over a link with a round trip of 80 ms, 1,000 new replicas arrive in a second.",
+        "Over a link with a round trip of 80 ms, 1,000 new replicas arrive each second.",
     ),
     Target(
         "strain",
         "a revocation behind 300 new replicas",
-        "A revocation reaches a distant Region within 1 second, also behind hundreds of new replicas.",
+        "A revocation reaches a distant Region within 1 second, even if hundreds of new replicas wait before it.",
     ),
     Target(
         "regions",
