@@ -25,7 +25,7 @@ use crate::support::{Region, resident_mb};
 const FACTOR: usize = 10;
 const KEYS_PER_GRANT: usize = 10;
 const KEYS_PER_PRINCIPAL: usize = 100;
-const CPU_RATIO_MAX: f64 = 1.35;
+const CPU_RATIO_MAX: f64 = 1.2;
 /// The same for short windows, which begin with cold caches.
 const WINDOW_RATIO_MAX: f64 = 1.6;
 const WINDOW_CALLS: usize = 10_000;

@@ -45,8 +45,6 @@ const REST: Duration = Duration::from_secs(2);
 const BUNCHES: usize = 20;
 /// The part of the quota that must be admitted at least, in thousandths.
 const ADMITTED_PERMILLE: u64 = 950;
-/// The same for a shared quota on more than three busy nodes. Decision 0012 says why it is lower.
-const ADMITTED_BY_MANY_PERMILLE: u64 = 870;
 
 /// The kind of a caller's quota, and the calls that it makes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -320,7 +318,7 @@ impl QuotaCallers {
 
     // --- The full quota, without faults.
 
-    /// Checks that a caller who requests 1.5 times its quota gets nearly all of the quota. This
+    /// Checks that a caller who requests 1.5 times its quota gets at least 95 % of the quota. This
     /// must hold within 400 ms on one node alone and on all nodes, and within the lease time plus
     /// 400 ms after the loss of a node.
     pub async fn must_get_full_quota(self: &Arc<Self>, rng: &mut SimRng) {
@@ -376,11 +374,7 @@ impl QuotaCallers {
         // Slow clocks admit proportionally less.
         let clock_ppm = 1_000_000 - u64::try_from(cluster.slowest_ppm()).unwrap_or(0);
         let seconds = MEASURED.as_secs();
-        let permille = match kind {
-            QuotaKind::Shared if nodes.len() > 3 => ADMITTED_BY_MANY_PERMILLE,
-            _ => ADMITTED_PERMILLE,
-        };
-        let least = rate * seconds * permille / 1000 * clock_ppm / 1_000_000;
+        let least = rate * seconds * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
         // One call may fall just outside the measured period.
         if got + 1 < least {
             let nodes = cluster.describe();
