@@ -122,6 +122,13 @@ impl QuotaSettings {
         }
     }
 
+    /// Returns quotas whose shared rate leaves each of five nodes only a few calls a second.
+    pub(crate) fn with_low_rate(seed: u64) -> Self {
+        let limit = [30, 40, 60, 120][(seed % 4) as usize];
+        let burst = if seed % 8 < 4 { limit } else { 30 };
+        Self { shared: Limit { window: Window::Second, limit, burst }, ..Self::with_whole_bursts() }
+    }
+
     fn new(rng: &mut SimRng) -> Self {
         let a_second = |limit, burst| Limit { window: Window::Second, limit, burst };
         let shared = rng.pick(&[40, 40, 60, 90, 150]);

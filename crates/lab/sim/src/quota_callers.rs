@@ -337,7 +337,7 @@ impl QuotaCallers {
 
     /// Checks that these nodes admit the whole shared rate.
     pub(crate) async fn must_get_shared_quota(self: &Arc<Self>, nodes: &[usize]) {
-        self.measure(QuotaKind::Shared, nodes, FULL_RATE_WITHIN, "the nodes that are left").await;
+        self.measure(QuotaKind::Shared, nodes, FULL_RATE_WITHIN, "the running nodes").await;
     }
 
     async fn measure_without_one(self: &Arc<Self>, kind: QuotaKind, lost: usize) {

@@ -83,6 +83,8 @@ pub enum Scene {
     LapsedShare,
     /// After heavy load, a caller stays below its quota, but sends its calls in bunches.
     BelowQuota,
+    /// Five nodes share a low rate. A caller exceeds it on all of them, and then stays below it.
+    BusyNodes,
     /// The leader dies under a quota, and its successor has to be elected twice.
     SecondElection,
     /// Grants reach a follower late, and then the follower is isolated.
@@ -146,7 +148,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 49] = [
+    pub const ALL: [Self; 50] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -162,6 +164,7 @@ impl Scene {
         Self::UnreachableHolder,
         Self::LapsedShare,
         Self::BelowQuota,
+        Self::BusyNodes,
         Self::SecondElection,
         Self::LateGrant,
         Self::HeldCall,
@@ -217,6 +220,7 @@ impl Scene {
             Self::UnreachableHolder => "unreachable-holder",
             Self::LapsedShare => "lapsed-share",
             Self::BelowQuota => "below-quota",
+            Self::BusyNodes => "busy-nodes",
             Self::SecondElection => "second-election",
             Self::LateGrant => "late-grant",
             Self::HeldCall => "held-call",
@@ -268,7 +272,10 @@ impl Scene {
     /// scene needs.
     pub(crate) fn plan(self, seed: u64) -> Plan {
         let machines = match self {
-            Self::EarlyFence | Self::MinorityFollower | Self::LateTransferVote => 5,
+            Self::EarlyFence
+            | Self::MinorityFollower
+            | Self::LateTransferVote
+            | Self::BusyNodes => 5,
             Self::HalfRemoved
             | Self::UncommittedRemoval
             | Self::UncommittedLearner
@@ -282,6 +289,9 @@ impl Scene {
             }
             Self::BelowQuota | Self::SecondElection | Self::LapsedShare => {
                 Plan { quota_settings: Some(QuotaSettings::with_whole_bursts()), ..plan }
+            }
+            Self::BusyNodes => {
+                Plan { quota_settings: Some(QuotaSettings::with_low_rate(seed)), ..plan }
             }
             Self::MissedDeletion => Plan {
                 deletions: Deletions::ClockAdvanced,
@@ -352,6 +362,7 @@ impl Scene {
                 quota_callers.must_not_be_throttled(&mut context.rng).await;
                 Some(())
             }
+            (Self::BusyNodes, Some(quota_callers)) => context.busy_nodes(quota_callers).await,
             (Self::SecondElection, Some(quota_callers)) => {
                 context.a_second_election(quota_callers).await
             }
@@ -359,6 +370,7 @@ impl Scene {
                 Self::UnreachableHolder
                 | Self::LapsedShare
                 | Self::BelowQuota
+                | Self::BusyNodes
                 | Self::SecondElection,
                 None,
             )

@@ -67,6 +67,19 @@ impl SceneContext {
         Some(())
     }
 
+    /// Each node throttles so rarely that it forgets the shortage, and asks for all tokens again.
+    /// The shares must stay where they are used, but must still move for a bunch of calls.
+    pub(super) async fn busy_nodes(&mut self, quota_callers: &Arc<QuotaCallers>) -> Option<()> {
+        self.leader().await?;
+        for _ in 0..TRIES {
+            // The burst fills up, and the nodes forget the last shortage.
+            sleep(self.rng.between_ms(1000, 2000)).await;
+            quota_callers.must_get_shared_quota(&self.sim.cluster.members()).await;
+        }
+        quota_callers.must_not_be_throttled(&mut self.rng).await;
+        Some(())
+    }
+
     /// The leader dies, and its successor loses the other node for a moment. The leader after that
     /// cannot tell from the log that the first one holds no lease. Callers must still get their
     /// quota at once.

@@ -398,10 +398,13 @@ impl Bucket {
 
     /// Reduces the share to at most `max`, on the leader's request. Returns the remaining share,
     /// and the thousandths of tokens that exceed its burst.
+    ///
+    /// A node that still gets calls and has no token to give keeps up to an equal part among
+    /// `nodes`. It would soon ask for that part again, and a share refills nowhere while it moves.
     pub(crate) fn reduce_share(
         &self,
         number: (LeaderId, u64),
-        max: Share,
+        (max, nodes): (Share, u64),
         epoch: u64,
         now: Duration,
     ) -> (Share, u64) {
@@ -411,6 +414,12 @@ impl Bucket {
         }
         let mut result = (Share::NONE, 0);
         self.replace(now, epoch, |old, share, left| {
+            let max = if max.is_none() || left > 1000 {
+                max
+            } else {
+                let Share { rate, burst } = old.total();
+                Share { rate: max.rate.max(rate / nodes), burst: max.burst.max(burst / nodes) }
+            };
             if share.rate > max.rate || share.burst > max.burst {
                 self.shortage.reduced();
             }
@@ -530,5 +539,45 @@ impl Bucket {
             admitted: self.admitted.load(Ordering::Relaxed),
             throttled: self.throttled.load(Ordering::Relaxed),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use keyward_quota::{Covers, Holder, Pool, Scope};
+
+    use super::*;
+
+    const LEADER: LeaderId = LeaderId { term: 1, node_id: 1 };
+
+    /// Asks one of five nodes to reduce its part of a quota of 100 calls a second, with a burst of 100.
+    fn reduced(held: u64, milli_tokens: u64, max: u64) -> (u64, u64) {
+        let share = |part| Share { rate: part, burst: part };
+        let account = "111122223333".parse().expect("an account");
+        let (covers, limit) =
+            (Covers::Pool(Pool::SymmetricCrypto), Limit::new(Window::Second, 100, None));
+        let name = QuotaName { scope: Scope::Account(account), covers };
+        let quota = Quota::new(name, vec![limit]).expect("a quota");
+        let id = BucketId { holder: Holder::Account(account), covers, window: Window::Second };
+        let now = Duration::from_secs(100);
+        let bucket = Bucket::new(id, &quota, limit, 1, now);
+        bucket.set_share((LEADER, 1), definition(&quota), share(held), milli_tokens, 1, now);
+        let (kept, released) = bucket.reduce_share((LEADER, 2), (share(max), 5), 1, now);
+        assert_eq!((bucket.share(1), kept.burst), (kept, kept.rate));
+        // The cell rounds its tokens down.
+        (kept.rate, released.div_ceil(1000))
+    }
+
+    #[test]
+    fn a_busy_node_without_a_spare_token_keeps_up_to_an_equal_part() {
+        assert_eq!(reduced(15, 900, 1), (15, 0));
+        assert_eq!(reduced(100, 900, 1), (20, 0));
+        assert_eq!(reduced(100, 900, 60), (60, 0));
+    }
+
+    #[test]
+    fn a_node_with_spare_tokens_or_without_calls_gives_up_its_share() {
+        assert_eq!(reduced(20, 3000, 1), (1, 2));
+        assert_eq!(reduced(20, 900, 0), (0, 1));
     }
 }

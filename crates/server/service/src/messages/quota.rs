@@ -27,9 +27,9 @@ pub(crate) enum QuotaRequest {
     },
     /// From the leader to a node: asks for the demand on these buckets.
     ReportDemand { buckets: Vec<BucketId> },
-    /// From the leader to a node: reduces shares to at most `limits`. `number` is the number of
-    /// this message. `after` is the number of the leader's latest response to a request of the
-    /// node, which may still be on its way.
+    /// From the leader to a node: asks it to reduce shares to `limits`. The response says what
+    /// it keeps. `number` is the number of this message. `after` is the number of the leader's
+    /// latest response to a request of the node, which may still be on its way.
     ReduceShares {
         #[serde(with = "wire")]
         leader: LeaderId,

@@ -318,8 +318,11 @@ impl<E: NodeEnv> Quotas<E> {
                 {
                     return stale();
                 }
+                let nodes = self.host.node.members().len().max(1) as u64;
                 let reduce = |(id, max): &(BucketId, Share)| match quotas.known_bucket(id) {
-                    Some(bucket) => bucket.reduce_share((leader, number), *max, epoch, now),
+                    Some(bucket) => {
+                        bucket.reduce_share((leader, number), (*max, nodes), epoch, now)
+                    }
                     None => (Share::NONE, 0),
                 };
                 // The epoch rises only with the next lease, but other nodes may have got this node's
