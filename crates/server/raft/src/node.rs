@@ -496,6 +496,9 @@ impl<E: NodeEnv> Node<E> {
     ///
     /// `Err(NotLeader)` means that nothing was proposed in time. `Err(Unknown)` means that the
     /// command may still take effect. A command that needs a later Region version is rejected.
+    ///
+    /// A page of a feed is the exception: only the leader proposes it, and only once. From a former
+    /// leader, it could arrive after the newer pages that the next leader has read.
     pub fn propose(
         &self,
         envelope: Envelope,
@@ -504,6 +507,9 @@ impl<E: NodeEnv> Node<E> {
         Box::pin(async move {
             if let Err(error) = self.check_format(&envelope.command) {
                 return Ok(Err(error));
+            }
+            if matches!(envelope.command, Command::MergeFeed { .. }) {
+                return self.propose_here(envelope, timeout).await;
             }
             let end = self.env.boot_now() + timeout;
             let mut error = ProposeError::NotLeader;

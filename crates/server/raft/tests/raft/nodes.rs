@@ -6,12 +6,15 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
-use keyward_model::{DomainKeyId, KeyId, Timestamp};
+use keyward_model::{DomainKeyId, KeyId, RegionVersion, Timestamp};
 use keyward_raft::{
-    BasicNode, BoxFuture, Node, NodeConfig, NotServing, SnapshotConfig, Transport, TransportError,
+    BasicNode, BoxFuture, Node, NodeConfig, NotServing, ProposeError, SnapshotConfig, Transport,
+    TransportError,
 };
 use keyward_sealed::{RootId, SealedDomainKey, SealedToken};
-use keyward_state::{AuditCommit, Command, Envelope, Initialization, MemStore, Purpose, Timers};
+use keyward_state::{
+    AuditCommit, Command, Cursor, Envelope, Initialization, MemStore, Purpose, Timers,
+};
 use parking_lot::Mutex;
 
 /// Heartbeats are shorter than this. Appends with a command are longer.
@@ -243,6 +246,31 @@ async fn node_that_is_removed_while_it_runs_finds_out() {
     let reason = removed.fatal_error().expect("a reason");
     assert!(reason.contains("node 2 was removed from this Region"), "{reason}");
     assert_eq!(leader.fatal_error(), None);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn follower_does_not_pass_a_page_of_a_feed_to_the_leader() {
+    let network = Arc::new(TestNetwork::default());
+    let (leader, _) = two_nodes(&network, SnapshotConfig::default()).await;
+    leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
+    let follower = network.nodes.lock()[&2].clone();
+    drop(follower.propose(envelope(1), TIMEOUT).await.expect("acknowledged"));
+    let command = Command::MergeFeed {
+        from: "us-east-1".parse().expect("a Region"),
+        cursor: Cursor::default(),
+        keys: Vec::new(),
+        principals: Vec::new(),
+        authorities: Vec::new(),
+        access_keys: Vec::new(),
+        entities: Vec::new(),
+        version: RegionVersion::default(),
+    };
+    let page = Envelope { command, ..envelope(2) };
+    let proposed = follower.propose(page.clone(), TIMEOUT).await;
+    assert!(matches!(proposed, Err(ProposeError::NotLeader)), "{proposed:?}");
+    assert!(leader.state().outcome(&page.id).is_none());
+    drop(leader.propose(page.clone(), TIMEOUT).await.expect("acknowledged"));
+    assert!(leader.state().outcome(&page.id).is_some());
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
