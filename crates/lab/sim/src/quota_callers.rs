@@ -370,16 +370,19 @@ impl QuotaCallers {
         self.offer(kind, nodes, MEASURED).await;
         let got = admitted() - before;
         let cluster = &self.sim.cluster;
-        let rate = self.sim.invariants.meters().meters[kind as usize].limit().limit;
+        let limit = self.sim.invariants.meters().meters[kind as usize].limit();
+        let Limit { limit: rate, burst, .. } = limit;
         // Slow clocks admit proportionally less.
         let clock_ppm = 1_000_000 - u64::try_from(cluster.slowest_ppm()).unwrap_or(0);
         let seconds = MEASURED.as_secs();
-        let least = rate * seconds * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
+        // A bucket of one token is full before every second call, and admits only these.
+        let possible = if burst == 1 { rate * seconds * 3 / 4 } else { rate * seconds };
+        let least = possible * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
         // One call may fall just outside the measured period.
         if got + 1 < least {
             let nodes = cluster.describe();
             self.sim.model.lock().add_violation(format!(
-                "LESS THAN THE QUOTA: {got} calls in {seconds} s on {what}, of {} of {rate} a second; {nodes}",
+                "LESS THAN THE QUOTA: {got} calls in {seconds} s on {what}, of {} of {rate} a second with a burst of {burst}; {nodes}",
                 kind.name()
             ));
         }
