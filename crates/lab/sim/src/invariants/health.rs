@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use keyward_commands::{Health, Verdict, judge};
 use keyward_model::{ErrorCode, KmsError, NodeId, RegionVersion};
+use keyward_raft::NotServing;
 use keyward_server_grpc::status_response;
 use parking_lot::Mutex;
 
@@ -75,6 +76,20 @@ pub async fn watch(sim: Arc<Simulation>) {
                     .add_violation(format!("THE CHECK SAYS HEALTHY at {ended:?}: {what}"));
             }
         }
+    }
+}
+
+/// Watches a node until it serves. A lease must not hide that it lacks Region time.
+pub async fn must_report_missing_time(sim: Arc<Simulation>, index: usize) {
+    while let Some(running) = sim.cluster.running(index)
+        && let Err(rejection) = running.kms.node().admit_now()
+    {
+        if rejection == NotServing::NoTime && running.kms.cluster.own_faults().outage.is_none() {
+            let node = sim.cluster.id(index);
+            let what = format!("THE CHECK SAYS HEALTHY: node {node} does not know Region time");
+            return sim.model.lock().add_violation(what);
+        }
+        sleep(INTERVAL / 50).await;
     }
 }
 

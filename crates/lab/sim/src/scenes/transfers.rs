@@ -7,6 +7,8 @@ use std::time::Duration;
 use keyward_model::Timestamp;
 
 use super::{AFTERMATH, SceneContext};
+use crate::invariants::health;
+use crate::runtime::HARNESS;
 use crate::sleep;
 
 /// How far a wall clock is ahead: beyond the validity of the callers' certificates.
@@ -107,7 +109,7 @@ impl SceneContext {
 
     /// A follower restarts with a wall clock that is a year ahead. It becomes leader before any
     /// grant has told it Region time, and no other clock reaches it for a while. Its own clock says
-    /// that all certificates have expired, so it must not serve yet.
+    /// that all certificates have expired, so it must not serve yet, nor count as healthy.
     pub(super) async fn a_leader_without_time(&mut self) -> Option<()> {
         let first = self.leader().await?;
         let (next, third) = self.others(first)?;
@@ -119,6 +121,8 @@ impl SceneContext {
         self.until_leads(next).await?;
         self.block_connections(first, next);
         self.block_connections(third, next);
+        let sim = Arc::clone(&self.sim);
+        drop(self.sim.cluster.world.spawn_in(HARNESS, health::must_report_missing_time(sim, next)));
         sleep(self.rng.between_ms(200, 500)).await;
         self.heal();
         sleep(AFTERMATH).await;

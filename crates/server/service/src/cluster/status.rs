@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, NodeId, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_raft::{Member, NodeStatus};
+use keyward_raft::{Member, NodeStatus, NotServing};
 use keyward_state::{Purpose, RegionVersion};
 
 use super::Cluster;
@@ -200,9 +200,11 @@ impl<E: NodeEnv> Cluster<E> {
         self.update_findings(&self.host.node.state());
         let findings = self.observations.lock().findings.clone();
         let audit = self.host.audit.failing();
+        let lacks_time = matches!(self.host.node.admit_now(), Err(NotServing::NoTime));
         let outage = (audit.map(|why| format!("cannot write the audit trail: {why}")))
             .or_else(|| hsm.check_available().err().map(|error| error.to_string()))
             .or_else(|| is_sealed.then(|| "no root opens the domain key".to_owned()))
+            .or_else(|| lacks_time.then(|| "it does not know Region time yet".to_owned()))
             .or_else(|| findings.get(super::findings::BEHIND).cloned());
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
         let is_reported = self.host.node.state().version() >= RegionVersion::RETIREMENT;
