@@ -12,7 +12,7 @@ use keyward_policy::PolicyKind;
 use keyward_raft::NodeEnv;
 use keyward_state::{
     BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, ProviderChange,
-    RegionVersion, Reply, is_later_built_in,
+    RegionVersion, Reply, Subject, is_later_built_in,
 };
 
 use super::Identities;
@@ -22,6 +22,7 @@ use super::oidc_providers::client_id;
 use super::principals::check_path;
 use crate::access::ancestry::break_glass_of;
 use crate::access::authorize::principals::bind;
+use crate::host::invocation::call_id;
 use crate::resolve::principal_arn;
 
 fn check_not_reserved(entity: &Entity) -> Result<(), KmsError> {
@@ -146,6 +147,11 @@ impl<E: NodeEnv> Identities<E> {
         arn: &str,
     ) -> Result<ActionResponse, KmsError> {
         let state = self.host.state_after_change(ctx.deadline).await?;
+        // Another attempt of the call may have responded already, and its caller has gone on.
+        let receipt = call_id().and_then(|id| state.receipt(&id, ctx.requester.now));
+        if let Some(Subject::Entity(entity)) = receipt.map(|receipt| &receipt.subject) {
+            return Ok(ctx.describe(entity));
+        }
         let entity = state.entity(&state.region_id(), arn);
         Ok(ctx.describe(
             entity.ok_or_else(|| KmsError::not_found(format!("{arn} was deleted meanwhile.")))?,
