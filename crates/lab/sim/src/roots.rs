@@ -3,7 +3,7 @@
 
 mod store;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -51,13 +51,16 @@ pub struct RootDevices {
     devices: Mutex<BTreeMap<String, Device>>,
     /// When a device last responded to a probe correctly. The grace period counts from then.
     last_response: Mutex<Duration>,
+    /// Roots that the node has removed. Their response to a last probe does not count.
+    removed: Mutex<BTreeSet<RootId>>,
 }
 
 impl RootDevices {
     /// Creates the devices of a machine. The same seed and name give the same root.
     #[must_use]
     pub fn new(world: Arc<World>, seed: Vec<u8>) -> Arc<Self> {
-        Arc::new(Self { world, seed, devices: Mutex::default(), last_response: Mutex::default() })
+        let (devices, last_response, removed) = Default::default();
+        Arc::new(Self { world, seed, devices, last_response, removed })
     }
 
     /// Returns the state of a device. An unused device is healthy.
@@ -103,6 +106,7 @@ impl RootDevices {
         }
         let seed = [&self.seed, name.as_bytes()].concat();
         let inner = MemoryRoot::new(&seed, entropy, true).map_err(|e| e.to_string())?;
+        self.removed.lock().remove(inner.identity());
         let (root_devices, wrapped) = (Arc::clone(self), Mutex::default());
         Ok(Arc::new(SimRoot { root_devices, name: name.to_owned(), inner, wrapped }))
     }
@@ -160,7 +164,8 @@ impl RootProvider for SimRoot {
         Box::pin(async move {
             if self.respond().await? {
                 let secret = self.inner.unwrap(sealed, aad, arena).await?;
-                if aad.starts_with(PROBE) {
+                let is_removed = self.root_devices.removed.lock().contains(self.identity());
+                if aad.starts_with(PROBE) && !is_removed {
                     *self.root_devices.last_response.lock() = self.root_devices.world.now();
                 }
                 return Ok(secret);

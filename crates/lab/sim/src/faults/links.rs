@@ -23,6 +23,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const CHANGED_WITHIN: Duration = Duration::from_secs(2);
 /// After this, the others know that the node is unreachable.
 const KNOWN_UNREACHABLE_AFTER: Duration = Duration::from_secs(3);
+/// After this, the supervisor has restarted a node whose disk had failed.
+const RESTARTED_WITHIN: Duration = Duration::from_secs(3);
 /// How long an operator waits for a removal.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -69,8 +71,13 @@ enum Timing {
 
 /// Breaks the links of one node, checks the others, heals, and may repeat this with a second node.
 pub async fn break_links(sim: &Arc<Simulation>, mut rng: SimRng) {
+    let cluster = &sim.cluster;
+    // A node whose disk has failed can serve until it is restarted, which would be a second fault.
+    if cluster.members().into_iter().any(|index| cluster.disk_is_broken(index)) {
+        sleep(RESTARTED_WITHIN).await;
+        must_heal(sim).await;
+    }
     for _ in 0..=rng.below(2) {
-        let cluster = &sim.cluster;
         let members = cluster.members();
         if members.len() < 3 {
             return;

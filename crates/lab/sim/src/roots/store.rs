@@ -162,7 +162,9 @@ impl RootStore for SimRoots {
             let _guard = self.change_lock.lock().await;
             let mut entries = self.entries.lock().clone();
             entries.retain(|(known, _)| *known != id);
-            self.save(entries).await
+            self.save(entries).await?;
+            self.root_devices.removed.lock().insert(id);
+            Ok(())
         })
     }
 
