@@ -375,9 +375,7 @@ impl QuotaCallers {
         // Slow clocks admit proportionally less.
         let clock_ppm = 1_000_000 - u64::try_from(cluster.slowest_ppm()).unwrap_or(0);
         let seconds = MEASURED.as_secs();
-        // A bucket of one token is full before every second call, and admits only these.
-        let possible = if burst == 1 { rate * seconds * 3 / 4 } else { rate * seconds };
-        let least = possible * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
+        let least = rate * seconds * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
         // One call may fall just outside the measured period.
         if got + 1 < least {
             let nodes = cluster.describe();

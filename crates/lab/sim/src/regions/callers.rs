@@ -226,7 +226,11 @@ impl Regions {
                 _ if !had => return false,
                 // A Region with old disks has forgotten some changes of the key. It has to receive
                 // them from the other Regions again.
-                _ if model.restored.contains(&sample.key) => return false,
+                _ if model.restored.contains(&sample.key)
+                    && !self.healed.load(Ordering::Relaxed) =>
+                {
+                    return false;
+                }
                 _ => format!("{error:?}"),
             },
         };

@@ -94,7 +94,6 @@ async fn failing_links(regions: &Regions) -> String {
 
 /// Checks that every ciphertext can be decrypted in every Region that has its key.
 pub(super) async fn all_decrypt(regions: &Arc<Regions>) {
-    regions.model.lock().restored.clear();
     restore_keys(regions).await;
     let samples: Vec<MultiRegionSample> = regions.model.lock().samples.clone();
     for sample in &samples {

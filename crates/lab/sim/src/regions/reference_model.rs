@@ -34,7 +34,7 @@ pub struct MultiRegionModel {
     pub deletion_requested: BTreeSet<(usize, KeyId)>,
     /// Keys with a replica that was promoted, or may have been.
     pub promoted: BTreeSet<KeyId>,
-    /// Keys that existed when a Region came back with old disks, until the Regions agree again.
+    /// Keys that existed when a Region came back with old disks.
     pub restored: BTreeSet<KeyId>,
     /// Principals that operators have disabled.
     pub disabled_callers: DisabledCallers,
