@@ -223,6 +223,8 @@ bugs! {
     FollowerServesPulls "follower-serves-pulls"
     /// A Region accepts a cursor from before it was recovered or restored.
     CursorOverHistories "cursor-over-histories"
+    /// A restored Region calls a material lost before it has caught up with the key's other Regions.
+    LostTooEarly "lost-too-early"
     /// A pull reports changes as applied before they are.
     EarlyAcknowledgement "early-acknowledgement"
     /// A Region accepts an update of an earlier epoch as the latest.

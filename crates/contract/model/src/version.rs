@@ -56,6 +56,8 @@ impl RegionVersion {
     pub const OBJECTS: Self = Self(18);
     /// A late part of a Region's feed only restricts its principals.
     pub const LATE_FEEDS: Self = Self(18);
+    /// A node can ask its leader which linked Regions the Region has caught up with.
+    pub const CATCHING_UP: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

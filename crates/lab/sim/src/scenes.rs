@@ -148,7 +148,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 50] = [
+    pub const ALL: [Self; 51] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -198,6 +198,7 @@ impl Scene {
         Self::Regions(RegionsScene::DeclinedOffer),
         Self::Regions(RegionsScene::FormerLeader),
         Self::Regions(RegionsScene::RestoredRegion),
+        Self::Regions(RegionsScene::AwaitedMaterial),
         Self::Regions(RegionsScene::SlowLink),
     ];
 
@@ -254,6 +255,7 @@ impl Scene {
             Self::Regions(RegionsScene::DeclinedOffer) => "declined-offer",
             Self::Regions(RegionsScene::FormerLeader) => "former-leader",
             Self::Regions(RegionsScene::RestoredRegion) => "restored-region",
+            Self::Regions(RegionsScene::AwaitedMaterial) => "awaited-material",
             Self::Regions(RegionsScene::SlowLink) => "slow-link-between-regions",
         }
     }

@@ -2,6 +2,7 @@
 //! Regions exchange, and `state/src/replication/merge.rs` merges it into the state.
 
 pub(crate) mod access_keys;
+mod catching_up;
 mod ended_rows;
 mod former_authorities;
 pub(crate) mod forwarding;

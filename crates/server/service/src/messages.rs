@@ -61,6 +61,8 @@ pub(crate) enum AppRequest {
     ),
     /// Asks the receiver to use a key in its store. The sender has authorized the caller.
     UseStore(#[serde(with = "keyward_state::codec::Requires::<18>")] Box<stores::StoreRequest>),
+    /// Asks which linked Regions this Region has caught up with.
+    CaughtUp(#[serde(with = "keyward_state::codec::Requires::<18>")] ()),
 }
 
 impl AppRequest {
@@ -72,6 +74,7 @@ impl AppRequest {
             | Self::TrailEnd
             | Self::Faults(())
             | Self::ReachesStore(_)
+            | Self::CaughtUp(())
             | Self::NodeKeys(()) => PeerAction::ReadStatus,
             Self::Reseal { .. } => PeerAction::FetchDomainKeys,
             Self::FlushUsage
@@ -201,6 +204,7 @@ pub(crate) enum AppResponse {
         #[serde(with = "keyward_state::codec::Requires::<18>")]
         Result<stores::StoreResponse, stores::Refusal>,
     ),
+    CaughtUp(#[serde(with = "keyward_state::codec::Requires::<18>")] Vec<Region>),
 }
 
 /// What has failed on a node, apart from consensus.

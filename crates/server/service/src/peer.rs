@@ -51,6 +51,7 @@ impl<E: NodeEnv> Kms<E> {
                 Ok(AppResponse::StoreUsed(Box::pin(self.key_stores.serve_relayed(*request)).await))
             }
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
+            AppRequest::CaughtUp(()) => Ok(AppResponse::CaughtUp(self.links.caught_up_with())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
             AppRequest::FindRecord { request_id, timeout } => {
                 let found = self.analyses.find_own_record(Searcher::Unnamed, request_id, timeout);

@@ -78,7 +78,7 @@ pub(super) async fn inject_numbered_faults(regions: Arc<Regions>, seed: u64, pla
 
 impl Regions {
     /// Excludes a Region from some checks, because its latest changes are about to be lost.
-    fn expect_losses(&self, number: usize) {
+    pub(super) fn expect_losses(&self, number: usize) {
         let keys = self.keys_of_all();
         let others = (0..self.clusters.len()).filter(|other| *other != number);
         let others: Vec<_> = others.filter_map(|other| self.leaders_state(other)).collect();

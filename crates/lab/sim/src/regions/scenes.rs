@@ -2,12 +2,14 @@
 //! moment of one rule, without other faults.
 //!
 //! A scene begins with the keys of every run. The first has its primary in [`HERE`], and replicas
-//! in both other Regions. The last exists only in [`THIRD`].
+//! in both other Regions. The second has its primary in [`THERE`], and a replica in [`THIRD`]. The
+//! last exists only in [`THIRD`].
 
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_model::KeyId;
+use keyward_api::{DecryptRequest, EncryptRequest, Response};
+use keyward_model::{ErrorCode, KeyId};
 
 use super::callers::MultiRegionChange;
 use super::{HERE, Regions, RegionsPlan, THERE, THIRD, faults, final_checks};
@@ -29,6 +31,11 @@ const LONG_POLL_OVER: Duration = Duration::from_millis(1100);
 /// The changes that a Region loses with its disks: more than it makes until the scene ends.
 const LOST_CHANGES: i32 = 30;
 
+/// Where a ciphertext names its material (`docs/decisions/0002-ciphertext-format.md`).
+const MATERIAL_ID_OFFSET: usize = 18;
+/// How many calls go to random nodes of a Region, so that its followers get some too.
+const DECRYPTS: usize = 20;
+
 /// The number of replicas that are queued ahead of a revocation.
 const BULK_KEYS: usize = 40;
 
@@ -47,6 +54,8 @@ pub enum RegionsScene {
     FormerLeader,
     /// A Region comes back with old disks, and makes a change.
     RestoredRegion,
+    /// A Region comes back with old disks, and cannot reach the Region that has a later material.
+    AwaitedMaterial,
     /// A revocation follows many new replicas over a slow link.
     SlowLink,
 }
@@ -55,7 +64,11 @@ impl RegionsScene {
     /// Returns the plan of Regions without random faults, with the machines and callers that the
     /// scene needs.
     pub(super) fn plan(self, seed: u64) -> RegionsPlan {
-        let machines = if self == Self::FormerLeader { [3, 1, 1] } else { [1, 1, 1] };
+        let machines = match self {
+            Self::FormerLeader => [3, 1, 1],
+            Self::AwaitedMaterial => [1, 1, 3],
+            _ => [1, 1, 1],
+        };
         let cross_region_callers = matches!(self, Self::LateEnabling | Self::SlowLink);
         RegionsPlan { cross_region_callers, ..RegionsPlan::calm(seed, machines) }
     }
@@ -92,6 +105,7 @@ impl SceneContext<'_> {
             RegionsScene::DeclinedOffer => self.a_declined_offer(replicated).await,
             RegionsScene::FormerLeader => self.a_former_leader(replicated).await,
             RegionsScene::RestoredRegion => self.a_restored_region(single).await,
+            RegionsScene::AwaitedMaterial => self.an_awaited_material(*keys.get(1)?).await,
             RegionsScene::SlowLink => self.a_slow_link().await,
         }
     }
@@ -184,6 +198,64 @@ impl SceneContext<'_> {
         self.until_pulled(HERE, THIRD).await?;
         faults::restore(self.regions, &mut self.rng, THIRD, &copy).await;
         self.change(THIRD, MultiRegionChange::Replicate(key, HERE)).await
+    }
+
+    /// A Region comes back with disks from before a rotation, and catches up only with a Region
+    /// that lacks the key. It must not call the new material lost. Once it has caught up with the
+    /// key's primary too, it must decrypt, and reject a material that never existed.
+    async fn an_awaited_material(&self, key: KeyId) -> Option<()> {
+        let (regions, cluster) = (self.regions, &self.regions.clusters[THIRD]);
+        let copies: Vec<_> = cluster.machines().map(|index| cluster.copy_of(index)).collect();
+        self.change(THERE, MultiRegionChange::Rotate(key)).await?;
+        let is_rotated = || {
+            let state = regions.leaders_state(THERE)?;
+            state.key(&key).map(|it| it.materials.len() > 1 && it.pending_material().is_none())
+        };
+        self.until(|| is_rotated() == Some(true)).await?;
+        self.until_pulled(THIRD, THERE).await?;
+        self.until_pulled(HERE, THIRD).await?;
+        let encrypt =
+            EncryptRequest { key_id: key.to_string(), plaintext: vec![1], ..Default::default() };
+        let encrypted = regions.call_region(THERE, encrypt.into(), STEP_TIMEOUT).await?;
+        let Ok(Response::Encrypt(encrypted)) = &encrypted else { return None };
+        let mut blob = encrypted.ciphertext_blob.clone();
+
+        self.block_pulls(&[(THIRD, THERE)]).await;
+        regions.check();
+        for (index, copy) in copies.iter().enumerate() {
+            cluster.swap_disks(index, Some(copy), false);
+        }
+        regions.expect_losses(THIRD);
+        cluster.machines().for_each(|index| cluster.boot(index));
+        // The Region notices its old disks when another one pulls from it.
+        let serves = |index| {
+            let Some(running) = cluster.running(index) else { return false };
+            let has_noticed = running.kms.node().admit_now().is_ok_and(|it| it.history.is_some());
+            has_noticed && running.kms.links.is_admitted()
+        };
+        self.until(|| cluster.machines().all(serves)).await?;
+        self.expect_decrypts(&blob, Some(ErrorCode::KeyUnavailableException)).await?;
+
+        regions.inter_region.network.heal();
+        self.until(|| regions_agree::differences(regions).is_empty()).await?;
+        sleep(LONG_POLL_OVER * 2).await;
+        self.expect_decrypts(&blob, None).await?;
+        blob[MATERIAL_ID_OFFSET] ^= 1;
+        self.expect_decrypts(&blob, Some(ErrorCode::InvalidCiphertextException)).await
+    }
+
+    /// Checks that the nodes of [`THIRD`] decrypt a ciphertext, or fail with the given error.
+    async fn expect_decrypts(&self, blob: &[u8], expected: Option<ErrorCode>) -> Option<()> {
+        for _ in 0..DECRYPTS {
+            let request = DecryptRequest { ciphertext_blob: blob.to_vec(), ..Default::default() };
+            let error = self.regions.call_region(THIRD, request.into(), STEP_TIMEOUT).await?.err();
+            if error.as_ref().map(|it| it.code) != expected {
+                let what = format!("A WRONG ERROR after old disks: {error:?}, not {expected:?}");
+                self.regions.add_violation(what);
+                break;
+            }
+        }
+        Some(())
     }
 
     /// The link has 100 kbit/s. The revocation must arrive first, and then all the keys.

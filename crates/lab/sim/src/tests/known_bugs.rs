@@ -227,6 +227,7 @@ const FOUND: &[Case] = &[
     between(Bug::DeclinedOfferNotReported, RegionsScene::DeclinedOffer, "REGIONS DIFFER"),
     between(Bug::FollowerServesPulls, RegionsScene::FormerLeader, "REGIONS DIFFER"),
     between(Bug::CursorOverHistories, RegionsScene::RestoredRegion, "REGIONS DIFFER"),
+    between(Bug::LostTooEarly, RegionsScene::AwaitedMaterial, "A WRONG ERROR"),
     between(Bug::OldEpochAccepted, RegionsScene::LateEpoch, "REGIONS DIFFER"),
     between(Bug::SupersededMaterialDropped, RegionsScene::ReturningPrimary, "REGIONS DIFFER"),
     between(Bug::LastEpochOnly, RegionsScene::ReturningPrimary, "A LOST CHANGE IS NOT REPORTED"),

@@ -16,6 +16,19 @@ pub(super) fn note_unknown_key(state: &State, key: &KeyId) {
     }
 }
 
+/// Returns the error for a material that a linked Region may still send back.
+pub(super) fn awaited_material(material: KeyMaterialId) -> KmsError {
+    KmsError::new(
+        ErrorCode::KeyUnavailableException,
+        format!(
+            "The key has no key material {material} yet. This Region was restored to an older \
+             state, and is still catching up with the other Regions that have the key. Try again \
+             later, or in one of those Regions. An operator can check the links with `keyward \
+             region status`."
+        ),
+    )
+}
+
 /// Returns the error for a caller who may use the key, which lacks the ciphertext's material.
 pub(super) fn unknown_material(state: &State, material: KeyMaterialId) -> KmsError {
     if state.history.is_none() {

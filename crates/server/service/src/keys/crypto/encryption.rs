@@ -15,7 +15,7 @@ use super::{KeyAlgorithm, reject_dry_run};
 use crate::errors::hsm_error;
 use crate::keys::Keys;
 use crate::keys::context::{CallContext, PermittedKey};
-use crate::keys::lost_material::unknown_material;
+use crate::keys::lost_material::{awaited_material, unknown_material};
 use crate::resolve;
 
 /// A key with the algorithm and the encryption context of a request.
@@ -186,7 +186,16 @@ impl<E: NodeEnv> Keys<E> {
         let blob = ParsedCiphertext::parse(blob).map_err(|_| KmsError::invalid_ciphertext())?;
         let key = &cipher.key.permitted.key;
         let id = blob.material_id();
-        let material = key.material(&id).ok_or_else(|| unknown_material(ctx.state, id))?;
+        let Some(material) = key.material(&id) else {
+            // Boxed, so that the future of every other call stays small.
+            let is_awaited =
+                Box::pin(self.links.may_get_back(ctx.state, (key.id, id), ctx.deadline)).await;
+            return Err(if is_awaited {
+                awaited_material(id)
+            } else {
+                unknown_material(ctx.state, id)
+            });
+        };
         let backing_key = self.backing_key(ctx, key, material).await?;
         match self.host.hsm.decrypt(&backing_key, &blob, &cipher.context) {
             Ok(plaintext) => Ok((plaintext.into_unprotected().into(), material.id.to_string())),
