@@ -28,6 +28,23 @@ def three(binary):
     yield from sites(binary, REGION, OTHER_REGION, THIRD_REGION)
 
 
+def test_a_material_is_not_lost_while_a_region_may_still_send_it(three):
+    _, primary, restored = three
+    key = primary.multi_region_key(restored)
+    first = primary.material(key)
+    restored("snapshot save backup.snapshot")
+    primary(f"key rotate {key}")
+    wait_until(lambda: primary.material(key) != first)
+    ciphertext = primary(f"key encrypt {key}", stdin="secret")["CiphertextBlob"]
+    primary.freeze()
+    restored.restore("backup.snapshot")
+    wait_until(lambda: restored("region status")["Admitted"])
+    error = restored.fails("key decrypt", stdin=ciphertext)
+    assert "KeyUnavailable" in error and "still catching up" in error and "root list" not in error
+    primary.thaw()
+    wait_until(lambda: restored.works("key decrypt", stdin=ciphertext))
+
+
 def test_a_key_that_returns_from_another_region_is_closed_until_it_gets_a_policy(two):
     here, there = two
     denied = here.principal("denied")

@@ -1,10 +1,12 @@
 """A date that may have been cancelled destroys nothing by itself (docs/operate/restore.md)."""
 
 import os
+import re
 
 import pytest
 from backup_support import Job, shifted_clock
 from history_support import Site
+from monitoring import Node
 from support import OTHER_REGION, REGION, Regions, wait_until
 from test_restored_deletions import delete, is_gone
 
@@ -118,3 +120,11 @@ def test_a_caller_learns_that_the_material_was_lost_in_a_restore(site):
     site.restore("backup.snapshot")
     error = site.fails("key decrypt", stdin=ciphertext)
     assert "InvalidCiphertext" in error and "was restored to an older state" in error
+    assert "keep the ciphertext" in error and "--context" not in error
+    # Prometheus takes the first value of a metric that occurs twice, and the alert would never fire.
+    node = Node(site.node)
+    wait_until(lambda: "keyward_raft_term" in node.page())
+    page = node.page()
+    assert re.findall(r"^keyward_lost_material_calls_total (\S+)$", page, re.MULTILINE) == ["1"]
+    names = re.findall(r"^# TYPE (\w+)", page, re.MULTILINE)
+    assert len(names) == len(set(names))

@@ -92,6 +92,10 @@ reasons! {
     NotExtractable,
     /// The object was created as sensitive, so its content never leaves in clear.
     Sensitive,
+    /// The Region was restored to an older state, and lacks the material of the ciphertext.
+    MaterialLost,
+    /// The Region must first catch up with a linked Region.
+    CatchingUp,
 }
 
 /// A reason is serialized by name, so that a release can add one without a new Region version.

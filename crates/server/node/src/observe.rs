@@ -113,6 +113,7 @@ fn initialize_counters() {
     }
     metrics::counter!("keyward_audit_throttled_calls_total").increment(0);
     metrics::counter!("keyward_log_lines_lost_total").increment(0);
+    metrics::counter!("keyward_lost_material_calls_total").increment(0);
     metrics::counter!("keyward_service_requests_rejected_total").increment(0);
     metrics::counter!("keyward_pending_deletion_uses_total").increment(0);
 }

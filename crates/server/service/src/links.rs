@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock, Weak};
 use std::time::Duration;
 
-use keyward_model::{ErrorCode, KeyId, KmsError, Region};
+use keyward_model::{ErrorCode, KeyId, KmsError, Reason, Region};
 use keyward_raft::NodeEnv;
 use keyward_regions::{LinkStatus, Links, LocalRegion, RegionTransport, pull};
 use keyward_state::{Command, DeletionSecret, State};
@@ -235,7 +235,8 @@ impl<E: NodeEnv> RegionLinks<E> {
             "this Region has just started, and has yet to learn from another Region whether its \
              disks are the latest. If no other Region can respond, an operator can confirm that \
              they are (`keyward region admit`)",
-        ))
+        )
+        .because(Reason::CatchingUp))
     }
 
     /// Allows multi-Region keys in a Region that was just created, and so has sent nothing to other

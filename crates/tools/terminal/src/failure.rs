@@ -268,6 +268,13 @@ impl From<DetailedError> for Failure {
                 "`keyward principal list` (as an operator) shows what each principal may do",
             )),
             _ if key_store.is_some() => key_store.as_deref(),
+            _ if error.reason() == Reason::MaterialLost => Some(
+                "keep the ciphertext, every snapshot and every old data directory. `keyward \
+                 region history` (as an operator) shows when the Region returned to an older state",
+            ),
+            _ if error.reason() == Reason::CatchingUp => Some(
+                "`keyward region status` (as an operator) shows which linked Regions do not respond",
+            ),
             _ if error.reason() == Reason::UnknownMethod => Some(
                 "the node runs an earlier version than this command: upgrade all nodes, then run \
                  `keyward cluster upgrade finalize`",

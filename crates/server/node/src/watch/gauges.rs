@@ -17,8 +17,6 @@ pub fn update(kms: &Kms<RealEnv>) {
     let overdue = state.destructions_due(kms.node().region_now()).count();
     metrics::gauge!("keyward_deletions_overdue").set(overdue as f64);
     metrics::gauge!("keyward_history_conflicts").set(state.conflicts().open() as f64);
-    // So that the first such call is an increase.
-    metrics::counter!("keyward_lost_material_calls_total").increment(0);
     let expiry = state.expiries().next().map(|(date, ..)| date.0 - kms.node().region_now().0);
     metrics::gauge!("keyward_key_material_expiry_seconds")
         .set(expiry.map_or(f64::INFINITY, |ms| ms as f64 / 1000.0));

@@ -1,7 +1,7 @@
 //! Ciphertexts of key material that this Region lacks. After a return to older state, the material
 //! may be lost. Otherwise the ciphertext was altered, or is from elsewhere.
 
-use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError};
+use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KmsError, Reason};
 use keyward_state::State;
 
 fn count() {
@@ -23,10 +23,10 @@ pub(super) fn awaited_material(material: KeyMaterialId) -> KmsError {
         format!(
             "The key has no key material {material} yet. This Region was restored to an older \
              state, and is still catching up with the other Regions that have the key. Try again \
-             later, or in one of those Regions. An operator can check the links with `keyward \
-             region status`."
+             later, or in one of those Regions."
         ),
     )
+    .because(Reason::CatchingUp)
 }
 
 /// Returns the error for a caller who may use the key, which lacks the ciphertext's material.
@@ -44,4 +44,5 @@ pub(super) fn unknown_material(state: &State, material: KeyMaterialId) -> KmsErr
              directory."
         ),
     )
+    .because(Reason::MaterialLost)
 }
