@@ -58,6 +58,8 @@ impl RegionVersion {
     pub const LATE_FEEDS: Self = Self(18);
     /// A node can ask its leader which linked Regions the Region has caught up with.
     pub const CATCHING_UP: Self = Self(18);
+    /// A primary Region proves that it has replicated a key to a Region that had deleted it.
+    pub const REPLICA_PROOFS: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::STORE_RECORDS;
 

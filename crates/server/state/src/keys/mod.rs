@@ -41,7 +41,7 @@ pub use self::objects::{
     ObjectDates, ObjectForm, ObjectKind, ObjectPage, ObjectState, ObjectUse, PortCertificate,
     Transition,
 };
-pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion};
+pub use self::replica_deletion::{DeletionSecret, ReplicaDeletion, ReplicaProof};
 pub use self::rows::{Alias, Key, KeyUse, Material, Rotation, RotationKind, Tombstone};
 
 /// This part of the state: its own rows and indexes, with all earlier parts nested inside.

@@ -14,7 +14,7 @@ use std::sync::Arc;
 use keyward_model::{AccountId, KeyId, KeyMaterialId, KeyType, Region, Timestamp};
 use serde::{Deserialize, Serialize};
 
-use super::replica_deletion::ReplicaDeletion;
+use super::replica_deletion::{ReplicaDeletion, ReplicaProof};
 use super::rows::{Material, Rotation};
 use crate::identities::document::BoundPolicy;
 use crate::keys::KeysPart;
@@ -174,6 +174,9 @@ pub struct MultiRegionKey {
     pub feed_index: u64,
     /// When the row last changed.
     pub changed_at: Timestamp,
+    /// The proofs of [`ReplicaDeletion::replicated`], for Regions that had deleted the key.
+    #[serde(with = "crate::codec::Since::<18>")]
+    pub replica_proofs: BTreeMap<Region, ReplicaProof>,
 }
 
 table! {
@@ -288,6 +291,9 @@ pub struct KeyView {
     /// Whether the key has objects there, which may have changed.
     #[serde(with = "crate::codec::Since::<18>")]
     pub has_objects: bool,
+    /// See [`MultiRegionKey::replica_proofs`].
+    #[serde(with = "crate::codec::Since::<18>")]
+    pub replica_proofs: BTreeMap<Region, ReplicaProof>,
 }
 
 /// The shared properties of a multi-Region key, as one Region has them.

@@ -5,10 +5,13 @@
 //! Other Regions remember the deletions, but any of them could lie. So a Region authenticates each
 //! of its deletions with a secret that only its nodes have. When another Region reports such a
 //! deletion, the restored Region believes the report only with that proof.
+//!
+//! In the same way, it may have forgotten that it replicated a key again to a Region that had
+//! deleted it. So it gives such a replica a [`ReplicaProof`].
 
 use std::fmt;
 
-use keyward_model::KeyId;
+use keyward_model::{KeyId, Region};
 use ring::hmac;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
@@ -56,6 +59,35 @@ pub struct ReplicaDeletion {
 fn message(key: &KeyId, generation: u64) -> Vec<u8> {
     [b"keyward deletion v1".as_slice(), key.to_string().as_bytes(), &generation.to_be_bytes()]
         .concat()
+}
+
+/// Proves to a primary Region that it has replicated a key to a Region that had deleted it. It is
+/// an HMAC-SHA-256 of key, generation and Region, under the primary Region's [`DeletionSecret`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct ReplicaProof(Proof);
+
+impl ReplicaProof {
+    fn message(key: &KeyId, generation: u64, to: &Region) -> Vec<u8> {
+        format!("keyward replica v1 {key} {generation} {to}").into_bytes()
+    }
+
+    pub(crate) fn new(key: &KeyId, generation: u64, to: &Region, secret: &DeletionSecret) -> Self {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
+        let mut proof = Proof::default();
+        proof.copy_from_slice(hmac::sign(&secret, &Self::message(key, generation, to)).as_ref());
+        Self(proof)
+    }
+
+    pub(crate) fn verify(
+        &self,
+        key: &KeyId,
+        generation: u64,
+        to: &Region,
+        secret: &DeletionSecret,
+    ) -> bool {
+        let secret = hmac::Key::new(hmac::HMAC_SHA256, &secret.0);
+        hmac::verify(&secret, &Self::message(key, generation, to), &self.0).is_ok()
+    }
 }
 
 impl ReplicaDeletion {

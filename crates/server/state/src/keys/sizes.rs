@@ -69,7 +69,8 @@ impl Charged for MultiRegionKey {
             });
             512 + tree(replication.related.len(), 128) + initial.sum::<usize>()
         });
-        (self.account, (768 + replication + tree(self.deletions.len(), 112)) as u64)
+        let deletions = tree(self.deletions.len(), 112) + tree(self.replica_proofs.len(), 96);
+        (self.account, (768 + replication + deletions) as u64)
     }
 }
 

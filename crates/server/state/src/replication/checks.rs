@@ -132,7 +132,7 @@ impl ReplicationPart {
         }
         let counter_max = counter_max(self.time);
         let mut deletions = view.deletions.values();
-        if view.deletions.len() > 2 * REGIONS_PER_KEY_MAX
+        if view.deletions.len().max(view.replica_proofs.len()) > 2 * REGIONS_PER_KEY_MAX
             || !deletions.all(|one| one.generation.max(one.replicated) <= counter_max)
         {
             return reject("with invalid deletions");

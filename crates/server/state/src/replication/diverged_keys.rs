@@ -85,7 +85,10 @@ impl Tx<'_, ReplicationPart> {
             && row.deletions.len() < REGIONS_PER_KEY_MAX
         {
             let record = row.deletions.entry(region.clone()).or_default();
-            record.replicated = record.replicated.max(generation);
+            if generation > record.replicated {
+                record.replicated = generation;
+                row.replica_proofs.remove(region);
+            }
         }
     }
 

@@ -143,6 +143,7 @@ impl ReplicationPart {
             declined_offer: row.declined_offer,
             failed_replica: row.failed_replica.clone(),
             has_objects: self.object_rows(row.key) > 0,
+            replica_proofs: row.replica_proofs.clone(),
         })
     }
 
@@ -207,7 +208,8 @@ impl ReplicationPart {
     /// that if it was restored from a backup that is older than the replica. Then `from` proves
     /// that it has the key by sending a material that is already here. A Region that deleted its
     /// replica may still have the material, so its proof counts only after a primary Region has
-    /// replicated the key there again.
+    /// replicated the key there again. If this Region did that and has forgotten it, the view has
+    /// this Region's own proof.
     ///
     /// Imported material never leaves a Region, so it cannot be a proof. Instead, another Region
     /// that has the key must report that the key was replicated to `from`.
@@ -230,9 +232,25 @@ impl ReplicationPart {
         let record = row.deletions.get(from);
         let has_key = match key.is_some_and(|key| key.key_type.origin.stays_in_region()) {
             true => record.is_some_and(is_replicated),
-            false => record.is_none_or(is_replicated) && received.iter().any(is_here),
+            false => {
+                received.iter().any(is_here)
+                    && (record.is_none_or(is_replicated)
+                        || self.proves_replica(from, view, row.deleted_generation(from)))
+            }
         };
         replication.related.contains_key(from) || has_key
+    }
+
+    /// Whether the view proves that this Region has replicated the key to `from`, after `from` had
+    /// deleted the replica of that generation.
+    fn proves_replica(&self, from: &Region, view: &KeyView, deleted: u64) -> bool {
+        let (Some(record), Some(proof), Some(secret)) =
+            (view.deletions.get(from), view.replica_proofs.get(from), self.deletion_secret())
+        else {
+            return false;
+        };
+        record.replicated > deleted.max(record.generation)
+            && proof.verify(&view.key, record.replicated, from, secret)
     }
 
     /// Returns the deletion of the key in this Region that another Region's view contains, if this

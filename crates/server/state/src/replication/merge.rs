@@ -176,6 +176,7 @@ impl Tx<'_, ReplicationPart> {
             failed_replica: None,
             feed_index: 0,
             changed_at: self.now,
+            replica_proofs: BTreeMap::new(),
         });
         let is_own_proved = self.state.verified_own_deletion(view).is_some();
         for (region, deletion) in &view.deletions {
@@ -533,7 +534,17 @@ impl Tx<'_, ReplicationPart> {
         let own_region = self.state.region.as_ref().map(|facts| &facts.region);
         for (region, received) in &view.deletions {
             let Some(deletion) = row.deletions.get_mut(region) else { continue };
-            if received.replicated <= deletion.replicated {
+            let is_later = received.replicated > deletion.replicated;
+            if is_later {
+                row.replica_proofs.remove(region);
+            }
+            if let Some(proof) = view.replica_proofs.get(region)
+                && received.replicated >= deletion.replicated
+                && self.state.version() >= RegionVersion::REPLICA_PROOFS
+            {
+                row.replica_proofs.entry(region.clone()).or_insert(*proof);
+            }
+            if !is_later {
                 continue;
             }
             deletion.replicated = received.replicated;

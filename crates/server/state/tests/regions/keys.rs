@@ -660,6 +660,70 @@ fn a_replica_known_only_to_a_lost_primary_is_found_again() {
     assert_eq!(test.regions[2].current(0), test.regions[1].current(0));
 }
 
+/// The second Region deletes its replica, gets a new one, and is promoted. The first Region is
+/// restored from a time between the deletion and the new replica.
+fn restored_from_before_a_second_replica() -> MultiRegionTest {
+    let mut test = MultiRegionTest::new();
+    for region in &mut test.regions {
+        let version = keyward_state::RegionVersion::REPLICA_PROOFS;
+        region.run(Command::FinalizeUpgrade { version, nodes: [1].into() }).expect("finalized");
+    }
+    test.regions[0].create(0).expect("created");
+    test.regions[0].replicate(0, 1).expect("replicated");
+    test.settle();
+    test.regions[1].delete(0);
+    test.settle();
+    let old = (test.regions[0].state.clone(), test.regions[0].store.copied());
+    test.regions[0].replicate(0, 1).expect("replicated again");
+    test.settle();
+    test.regions[0].introduce(0).expect("introduced");
+    test.settle();
+    test.regions[1].promote(0);
+    (test.regions[0].state, test.regions[0].store) = old;
+    let recover = Command::Recover { history: [7; 16], lost: BTreeMap::new() };
+    test.regions[0].run(recover).expect("recovered");
+    test
+}
+
+#[test]
+fn a_restored_region_recognises_a_replica_that_it_created_after_a_deletion() {
+    let mut test = restored_from_before_a_second_replica();
+    assert_ne!(test.regions[0].current(0), test.regions[1].current(0));
+    test.settle();
+    test.check_agreement();
+    assert_eq!(test.regions[0].current(0), test.regions[1].current(0));
+    assert!(test.regions[1].is_primary(0) && !test.regions[0].is_primary(0));
+}
+
+#[test]
+fn the_proof_of_a_replica_counts_only_for_that_replica() {
+    let mut test = restored_from_before_a_second_replica();
+    let view = test.regions[1].state.view_of(&key(0)).expect("a view");
+    let (second, third) = (region_name(1), region_name(2));
+    let material = [test.regions[0].current(0).expect("a key")];
+    let may_update = |test: &MultiRegionTest, view| {
+        test.regions[0].state.may_update_key(&second, view, &material)
+    };
+    assert!(may_update(&test, &view));
+    assert!(!test.regions[0].state.may_update_key(&second, &view, &[]), "without the material");
+
+    let (mut without, mut later, mut elsewhere) = (view.clone(), view.clone(), view.clone());
+    without.replica_proofs.clear();
+    later.deletions.get_mut(&second).expect("a record").replicated += 1;
+    let proof = elsewhere.replica_proofs.remove(&second).expect("a proof");
+    elsewhere.replica_proofs.insert(third, proof);
+    for forged in [&without, &later, &elsewhere] {
+        assert!(!may_update(&test, forged));
+    }
+
+    test.settle();
+    test.regions[0].promote(1);
+    test.settle();
+    test.regions[1].delete(0);
+    test.settle();
+    assert!(!may_update(&test, &view), "after the next deletion");
+}
+
 /// The first Region replicates a key to the second. The second deletes its replica, and is then
 /// restored from a time before that.
 fn restored_from_before_a_deletion() -> MultiRegionTest {

@@ -4,14 +4,16 @@
 use std::collections::BTreeMap;
 
 use keyward_api::Operation;
-use keyward_model::{ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Region, Timestamp};
+use keyward_model::{
+    ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, Region, RegionVersion, Timestamp,
+};
 
 use crate::keys::KeysPart;
 use crate::keys::multi_region::{
     Epoch, InitialProperties, Lineage, MultiRegionKey, OfferId, PrimaryOffer, RelatedKey,
     ReplicationState, Version,
 };
-use crate::keys::replica_deletion::ReplicaDeletion;
+use crate::keys::replica_deletion::{ReplicaDeletion, ReplicaProof};
 use crate::keys::rows::{Key, Material, Rotation};
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
@@ -138,6 +140,7 @@ impl Tx<'_, KeysPart> {
             deletions: BTreeMap::new(),
             declined_offer: None,
             failed_replica: None,
+            replica_proofs: BTreeMap::new(),
             feed_index: 0,
             changed_at: self.now,
         });
@@ -175,6 +178,13 @@ impl Tx<'_, KeysPart> {
         // Such a replica cannot prove by its material that it is valid (`State::may_update_key`).
         if key.key_type.origin.stays_in_region() || row.deletions.contains_key(to) {
             row.deletions.entry(to.clone()).or_default().replicated = generation;
+        }
+        if let Some(secret) = self.state.deletion_secret()
+            && row.deleted_generation(to) > 0
+            && self.state.version() >= RegionVersion::REPLICA_PROOFS
+        {
+            row.replica_proofs
+                .insert(to.clone(), ReplicaProof::new(&row.key, generation, to, secret));
         }
         replication.version.sequence += 1;
         row.replication = Some(replication);
