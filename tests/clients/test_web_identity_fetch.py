@@ -61,7 +61,7 @@ class Provider:
     def command(self, verb, *options):
         self.regions.keyward("oidc-provider", verb, self.issuer.url, *options)
 
-    def call(self, region=REGION, **token):
+    def call(self, region=REGION, source="127.0.0.1", **token):
         """Returns the error's code, or OK, and the response."""
         # The tests advance the Region's clock.
         token = self.issuer.token(exp=int(time.time()) + 86_400, **token)
@@ -72,7 +72,8 @@ class Provider:
             "RoleSessionName": "test",
             "WebIdentityToken": token,
         }
-        connection = http.client.HTTPConnection("127.0.0.1", aws_port(self.regions, region), timeout=TIMEOUT_SECONDS)
+        port = aws_port(self.regions, region)
+        connection = http.client.HTTPConnection("127.0.0.1", port, timeout=TIMEOUT_SECONDS, source_address=(source, 0))
         with contextlib.closing(connection):
             headers = {"Content-Type": "application/x-www-form-urlencoded"}
             connection.request("POST", "/", urllib.parse.urlencode(form), headers)
@@ -154,7 +155,9 @@ def test_the_first_calls_share_one_fetch_and_unknown_key_ids_cause_one_a_minute(
     with ThreadPoolExecutor(8) as pool:
         assert set(pool.map(lambda _: provider.outcome(), range(8))) == {OK}
         assert provider.issuer.count(DISCOVERY) == provider.issuer.count(KEYS) == 1
-        outcomes = set(pool.map(lambda number: provider.outcome(header={"kid": f"key-{number}"}), range(1000)))
+        # After 1,000 rejections, a node only counts the failed calls of an address. Later tests need their records.
+        headers = [{"kid": f"key-{number}"} for number in range(1000)]
+        outcomes = set(pool.map(lambda header: provider.outcome(source="127.0.0.3", header=header), headers))
     assert outcomes == {INVALID}
     assert 2 <= provider.issuer.count(KEYS) <= 2 + (time.monotonic() - began) // 60
     assert len(provider.log("keys have changed")) <= 1, "equal keys are stored once"
