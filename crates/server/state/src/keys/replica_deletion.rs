@@ -11,12 +11,13 @@
 
 use std::fmt;
 
-use keyward_model::{KeyId, Region};
+use keyward_model::{KeyId, Region, RegionVersion};
 use ring::hmac;
 use serde::de::{Error, SeqAccess, Visitor};
 use serde::ser::SerializeTuple;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use super::multi_region::MultiRegionKey;
 use crate::tables::meta_row;
 
 /// The HMAC key of the proofs. Never printed.
@@ -125,6 +126,32 @@ impl ReplicaDeletion {
     }
 }
 
+impl MultiRegionKey {
+    /// Merges another record of the last generation that was replicated to `region`, with its proof.
+    /// Returns whether that generation is a later one. Needs a record of the Region's deletions.
+    pub(crate) fn merge_replicated(
+        &mut self,
+        region: &Region,
+        replicated: u64,
+        proof: Option<&ReplicaProof>,
+        version: RegionVersion,
+    ) -> bool {
+        let Some(deletion) = self.deletions.get_mut(region) else { return false };
+        let is_later = replicated > deletion.replicated;
+        if is_later {
+            deletion.replicated = replicated;
+            self.replica_proofs.remove(region);
+        }
+        if let Some(proof) = proof
+            && replicated == deletion.replicated
+            && version >= RegionVersion::REPLICA_PROOFS
+        {
+            self.replica_proofs.entry(region.clone()).or_insert(*proof);
+        }
+        is_later
+    }
+}
+
 /// A deletion without a proof or a replicated generation is stored as the bytes of its generation
 /// alone. Older rows and log entries have that form.
 impl Serialize for ReplicaDeletion {
@@ -201,6 +228,47 @@ mod tests {
             "a later replica"
         );
         assert!(!ReplicaDeletion::new(&key(1), 3, None).verify(&key(1), &SECRET));
+    }
+
+    #[test]
+    fn the_proof_of_a_replica_is_bound_to_its_key_generation_region_and_secret() {
+        let [to, other]: [Region; 2] = ["eu-west-1", "us-east-1"].map(|it| it.parse().unwrap());
+        let proof = ReplicaProof::new(&key(1), 3, &to, &SECRET);
+        assert!(proof.verify(&key(1), 3, &to, &SECRET));
+        assert!(!proof.verify(&key(2), 3, &to, &SECRET), "another key");
+        assert!(!proof.verify(&key(1), 4, &to, &SECRET), "a later replica");
+        assert!(!proof.verify(&key(1), 3, &other, &SECRET), "a replica in another Region");
+        assert!(!proof.verify(&key(1), 3, &to, &DeletionSecret([8; 32])), "another primary");
+    }
+
+    #[test]
+    fn a_row_keeps_the_proof_of_the_latest_replica() {
+        let to: Region = "eu-west-1".parse().unwrap();
+        let mut row = MultiRegionKey {
+            key: key(1),
+            account: "111122223333".parse().unwrap(),
+            replication: None,
+            deletions: [(to.clone(), ReplicaDeletion::new(&key(1), 1, None))].into(),
+            declined_offer: None,
+            failed_replica: None,
+            feed_index: 0,
+            changed_at: Default::default(),
+            replica_proofs: BTreeMap::new(),
+        };
+        let proof = |generation| ReplicaProof::new(&key(1), generation, &to, &SECRET);
+        // The generation that is merged, whether it has a proof, and whose proof the row has then.
+        let steps = [
+            (2, true, Some(2)),
+            (4, false, None),
+            (3, true, None),
+            (4, true, Some(4)),
+            (5, true, Some(5)),
+        ];
+        for (generation, is_proved, kept) in steps {
+            let sent = is_proved.then(|| proof(generation));
+            row.merge_replicated(&to, generation, sent.as_ref(), RegionVersion::REPLICA_PROOFS);
+            assert_eq!(row.replica_proofs.get(&to).copied(), kept.map(proof), "{generation}");
+        }
     }
 
     #[test]

@@ -530,25 +530,16 @@ impl Tx<'_, ReplicationPart> {
     /// Region learns of the replica, it adds the replica to its list. Regions without the key do
     /// not need this.
     fn merge_replicated_generations(&self, row: &mut MultiRegionKey, view: &KeyView) {
-        let Some(replication) = &mut row.replication else { return };
+        if row.replication.is_none() {
+            return;
+        }
         let own_region = self.state.region.as_ref().map(|facts| &facts.region);
         for (region, received) in &view.deletions {
-            let Some(deletion) = row.deletions.get_mut(region) else { continue };
-            let is_later = received.replicated > deletion.replicated;
-            if is_later {
-                row.replica_proofs.remove(region);
-            }
-            if let Some(proof) = view.replica_proofs.get(region)
-                && received.replicated >= deletion.replicated
-                && self.state.version() >= RegionVersion::REPLICA_PROOFS
-            {
-                row.replica_proofs.entry(region.clone()).or_insert(*proof);
-            }
-            if !is_later {
-                continue;
-            }
-            deletion.replicated = received.replicated;
-            if own_region == Some(&replication.version.epoch.region)
+            let proof = view.replica_proofs.get(region);
+            if row.merge_replicated(region, received.replicated, proof, self.state.version())
+                && let Some(replication) = &mut row.replication
+                && let Some(deletion) = row.deletions.get(region)
+                && own_region == Some(&replication.version.epoch.region)
                 && deletion.is_replicated_since()
                 && self.state.peer_region(region).is_some()
                 && !replication.related.contains_key(region)

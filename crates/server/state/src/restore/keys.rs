@@ -235,16 +235,18 @@ impl Tx<'_, State> {
         key: &Key,
     ) -> Option<MultiRegionKey> {
         let mut row = MultiRegionKey::clone(leading.state.multi_region(&key.id)?);
-        let replication = row.replication.as_mut()?;
+        let mut last_generation = 0;
         for other in timeline.states.iter().filter_map(|state| state.multi_region(&key.id)) {
             for (region, deletion) in &other.deletions {
-                let known = row.deletions.entry(region.clone()).or_default();
-                known.merge(deletion);
-                known.replicated = known.replicated.max(deletion.replicated);
+                row.deletions.entry(region.clone()).or_default().merge(deletion);
+                let proof = other.replica_proofs.get(region);
+                row.merge_replicated(region, deletion.replicated, proof, self.state.version());
             }
             let last = other.replication.as_ref().map_or(0, |other| other.last_generation);
-            replication.last_generation = replication.last_generation.max(last);
+            last_generation = last_generation.max(last);
         }
+        let replication = row.replication.as_mut()?;
+        replication.last_generation = replication.last_generation.max(last_generation);
         replication.window_days = None;
         let is_primary =
             self.state.own_region().is_ok_and(|own| own == replication.version.epoch.region);
