@@ -23,7 +23,7 @@ impl ReplicationPart {
     /// with the default policy only because nobody knows the real one. The leader does this before
     /// it proposes the view, so it works at every Region version.
     pub fn close_if_unknown(&self, view: &mut KeyView) {
-        let stays = self.key(&view.key).is_some() && self.verified_own_deletion(view).is_none();
+        let stays = self.key(&view.key).is_some() && !self.proves_present_key_deleted(view);
         let own = self.region.as_ref().zip(view.shared.as_mut()).filter(|_| !stays);
         let Some(own) = own.and_then(|(facts, shared)| shared.related.get_mut(&facts.region))
         else {

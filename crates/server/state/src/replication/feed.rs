@@ -222,8 +222,7 @@ impl ReplicationPart {
     ) -> bool {
         let Some(row) = self.multi_region_rows().get(&view.key) else { return true };
         let Some(replication) = &row.replication else { return true };
-        let proved = self.verified_own_deletion(view);
-        if proved.is_some_and(|deletion| deletion.generation >= replication.generation) {
+        if self.proves_present_key_deleted(view) {
             return true;
         }
         let key = self.key(&view.key);
@@ -251,6 +250,15 @@ impl ReplicationPart {
         };
         record.replicated > deleted.max(record.generation)
             && proof.verify(&view.key, record.replicated, from, secret)
+    }
+
+    /// Whether the view proves that this Region has deleted the key that it has now, and was then
+    /// restored. The deletion of an earlier replica does not count.
+    pub(super) fn proves_present_key_deleted(&self, view: &KeyView) -> bool {
+        let row = self.multi_region_rows().get(&view.key);
+        let present = row.and_then(|row| row.replication.as_ref());
+        let both = present.zip(self.verified_own_deletion(view));
+        both.is_some_and(|(present, deletion)| deletion.generation >= present.generation)
     }
 
     /// Returns the deletion of the key in this Region that another Region's view contains, if this

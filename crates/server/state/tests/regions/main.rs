@@ -221,7 +221,8 @@ impl TestRegion {
             _ => None,
         });
         let keys = views
-            .map(|view| {
+            .map(|mut view| {
+                self.state.close_if_unknown(&mut view);
                 let tokens = self.state.materials_to_request(&from, &view);
                 KeyUpdate {
                     tokens: tokens.into_iter().map(|id| (id, sealed_token())).collect(),

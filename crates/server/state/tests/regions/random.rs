@@ -51,6 +51,17 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
+/// Gives each Region a key, and one Region a second replica of it. Random steps rarely get that far.
+const OPENING: [Step; 7] = [
+    Step::Create(0, 0),
+    Step::Replicate(0, 0, 1),
+    Step::Replicate(0, 0, 2),
+    Step::Settle,
+    Step::Delete(1, 0),
+    Step::Settle,
+    Step::Replicate(0, 0, 1),
+];
+
 impl MultiRegionTest {
     fn run(&mut self, step: &Step) {
         match *step {
@@ -126,6 +137,7 @@ proptest! {
 
     #[test]
     fn regions_converge_and_no_deleted_key_comes_back(
+        opening in 0..=OPENING.len(),
         steps in prop::collection::vec(step(), 1..60),
         is_finalized: bool,
     ) {
@@ -133,7 +145,7 @@ proptest! {
         if is_finalized {
             test.finalize();
         }
-        for step in &steps {
+        for step in OPENING[..opening].iter().chain(&steps) {
             test.run(step);
         }
         test.settle();
