@@ -239,6 +239,10 @@ bugs! {
     RotationBeforeReplicas "rotation-before-replicas"
     /// New key material encrypts before Regions that cannot be reached have it.
     RotationIgnoresUnreachable "rotation-ignores-unreachable"
+    /// A primary activates material without reading what the Regions that confirm it have changed.
+    RotationIgnoresPromotion "rotation-ignores-promotion"
+    /// A Region that has once deleted its replica takes each view for a request to create it again.
+    EarlierDeletionCounts "earlier-deletion-counts"
     /// An update from a Region that does not know that a principal is disabled enables the
     /// principal.
     AnyUpdateEnablesPrincipal "any-update-enables-principal"

@@ -8,13 +8,14 @@
 //!
 //! A pull contains the position up to which the pulling Region has applied *and fenced* all
 //! changes: no node of that Region serves calls without them. So a primary Region knows when a new
-//! material may encrypt ([`Links::has_applied`]).
+//! material may encrypt ([`Links::has_confirmed`]).
 //!
 //! **Invariant:** this crate knows no wire format except its own messages, and holds no key
 //! material in plaintext.
 //!
 //! # Files
 //! * `pull.rs` pulls the feeds of other Regions, and `link.rs` has the state of each link.
+//! * `confirmations.rs` decides which of a Region's confirmations a rotation may rely on.
 //! * `pull/objects.rs` fetches the objects of multi-Region keys.
 //! * `pull/secrets.rs` fetches the secrets of access keys, and keeps signing keys topped up.
 //! * `pull/comparison.rs` finds what a restored Region has lost, and `pull/serve.rs` serves pulls.
@@ -22,6 +23,7 @@
 //! * `messages.rs` has all messages between Regions, and `exchange.rs` finds the version of a link.
 //! * `crates/server/state` builds the feed (`replication/feed.rs`) and merges pulled changes (`replication/merge.rs`).
 
+mod confirmations;
 mod exchange;
 #[cfg(test)]
 mod formats;

@@ -9,7 +9,8 @@ use keyward_model::Region;
 use keyward_state::{Cursor, HistoryId, PeerRegion, RegionVersion, State};
 use parking_lot::Mutex;
 
-use crate::messages::PullRequest;
+use crate::confirmations::{Confirmation, Confirmations};
+use crate::messages::{FeedPage, PullRequest};
 
 /// The most unshipped changes that are counted. A change is unshipped until the other Region has
 /// applied it.
@@ -48,10 +49,11 @@ pub struct Link {
     applied_by: HistoryId,
     /// When a history of the other Region that this one does not follow pulled first and last.
     other_history: Option<(Duration, Duration)>,
-    /// Index of the last change in the other Region's feed, according to its first response to this
-    /// leader.
-    pub first_head: Option<u64>,
-    /// Whether this Region has applied everything up to `first_head`.
+    /// The confirmations of `applied_by`, for the history that `applied` names.
+    confirmations: Confirmations,
+    /// Where the other Region's feed ended when this Region last read all of it.
+    read_to_end: Cursor,
+    /// Whether this Region has read the other Region's feed to its end.
     pub caught_up: bool,
     /// Whether this Region began a new history because the other Region had received changes that
     /// this Region has lost.
@@ -67,13 +69,31 @@ pub struct Link {
 impl Link {
     pub(crate) fn note_pull(&mut self, request: &PullRequest, is_followed: bool, now: Duration) {
         if is_followed {
+            if (self.applied.history, self.applied_by) != (request.applied.history, request.history)
+            {
+                self.confirmations = Confirmations::default();
+            }
             (self.applied, self.applied_by) = (request.applied, request.history);
+            let new = Confirmation { applied: request.applied.index, head: request.own_head };
+            self.confirmations.note(new, self.read_of_confirming_history());
             self.awaits_backup = request.awaits_backup;
             self.last_pull = Some(now);
             return;
         }
         let unbroken = self.other_history.filter(|(_, last)| now < *last + OTHER_HISTORY_TIME);
         self.other_history = Some((unbroken.map_or(now, |(first, _)| first), now));
+    }
+
+    /// Notes a page of the other Region's feed, after which this Region is at `cursor`.
+    pub(crate) fn note_page(&mut self, page: &FeedPage, cursor: Cursor) {
+        // Passing an earlier head is not enough: a row moves to the end whenever it changes.
+        if page.head == 0 || cursor.history == page.history && cursor.index >= page.head {
+            (self.read_to_end, self.caught_up) = (cursor, true);
+        }
+    }
+
+    fn read_of_confirming_history(&self) -> u64 {
+        if self.read_to_end.history == self.applied_by { self.read_to_end.index } else { 0 }
     }
 
     /// Returns whether a history of the other Region that this one does not follow keeps pulling.
@@ -140,19 +160,25 @@ impl Links {
         change(self.links.lock().entry(region.clone()).or_default());
     }
 
-    /// Returns whether this Region has caught up with at least one other Region: it has applied all
-    /// changes that were in that Region's feed when the Region first responded to this leader.
+    /// Returns whether this Region has caught up with at least one other Region: it has read that
+    /// Region's feed to its end.
     #[must_use]
     pub fn has_caught_up(&self) -> bool {
         self.links.lock().values().any(|link| link.caught_up)
     }
 
     /// Returns whether `region` has applied and fenced the change with that index in this Region's
-    /// feed.
+    /// feed, and `state` has all that `region` knew when it confirmed that.
     #[must_use]
-    pub fn has_applied(&self, region: &Region, state: &State, index: u64) -> bool {
-        let applied = self.applied(region, state);
-        applied.history == state.history_id() && applied.index >= index
+    pub fn has_confirmed(&self, region: &Region, state: &State, index: u64) -> bool {
+        let links = self.links.lock();
+        links.get(region).zip(state.peer_region(region)).is_some_and(|(link, peer)| {
+            let read = link.read_of_confirming_history();
+            is_followed(peer, link.applied_by)
+                && link.applied.history == state.history_id()
+                && peer.cursor.index >= read
+                && link.confirmations.settled(read) >= index
+        })
     }
 
     /// Returns up to where the history of `region` that this Region follows has applied and fenced

@@ -105,6 +105,9 @@ pub struct PullRequest {
     /// Whether to leave out the keys. Such a page reaches much further into the feed.
     #[serde(with = "codec::Since::<18>")]
     pub without_keys: bool,
+    /// Index of the last change in the feed of the requesting Region.
+    #[serde(with = "codec::Since::<18>")]
+    pub own_head: u64,
 }
 
 /// The response to a [`RegionRequest`].
@@ -314,6 +317,7 @@ mod tests {
             history: [1; 16],
             awaits_backup: true,
             without_keys: true,
+            own_head: 9,
         };
         let page = FeedPage {
             history: [1; 16],

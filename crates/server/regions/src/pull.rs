@@ -304,10 +304,16 @@ impl<L: LocalRegion> Puller<L> {
             after.is_none() && self.pass.is_none() && self.wanted_objects(&state).is_none();
         let wait = if is_idle { LONG_POLL_TIMEOUT } else { Duration::ZERO };
         let wait_ms = u64::try_from(wait.as_millis()).unwrap_or(0);
-        let (applied, history) = (peer.cursor, state.history_id());
-        let awaits_backup = state.holds_up_rotation_of(&peer.region);
-        let (limit, without_keys) = (PAGE_CHANGES_MAX, false);
-        PullRequest { applied, after, wait_ms, limit, history, awaits_backup, without_keys }
+        PullRequest {
+            applied: peer.cursor,
+            after,
+            wait_ms,
+            limit: PAGE_CHANGES_MAX,
+            history: state.history_id(),
+            awaits_backup: state.holds_up_rotation_of(&peer.region),
+            without_keys: false,
+            own_head: if on(Bug::RotationIgnoresPromotion) { 0 } else { state.feed_head() },
+        }
     }
 
     /// Requests a page of changes. Returns it with the version of the link.
@@ -346,17 +352,12 @@ impl<L: LocalRegion> Puller<L> {
         let former = self.local.trust_former_authorities(peer, &page.former_authorities);
         former.await.map_err(PullError::ApplyFailed)?;
         let received = self.local.env().boot_now();
-        let first_head = {
-            let mut first = page.head;
-            self.local.links().update(&self.region, |link| {
-                first = *link.first_head.get_or_insert(page.head);
-                link.last_contact = Some(received);
-                link.failing = None;
-                link.head = page.head;
-                link.now_ms = page.now_ms;
-            });
-            first
-        };
+        self.local.links().update(&self.region, |link| {
+            link.last_contact = Some(received);
+            link.failing = None;
+            link.head = page.head;
+            link.now_ms = page.now_ms;
+        });
         let mut applied_page = Ok(());
         if page.end != applied || after.is_some() || version != peer.version || peer.is_lost {
             // After a look ahead, the page may be outdated.
@@ -385,12 +386,9 @@ impl<L: LocalRegion> Puller<L> {
             return renewed;
         }
         applied_page?;
-        let cursor = self.local.state().peer_region(&self.region).map(|peer| peer.cursor);
-        self.local.links().update(&self.region, |link| {
-            link.caught_up |= cursor
-                .is_some_and(|cursor| cursor.history == page.history && cursor.index >= first_head)
-                || page.head == 0;
-        });
+        if let Some(peer) = self.local.state().peer_region(&self.region) {
+            self.local.links().update(&self.region, |link| link.note_page(&page, peer.cursor));
+        }
         renewed
     }
 

@@ -210,7 +210,7 @@ impl<E: NodeEnv> Kms<E> {
             self.keys.purge_objects(&state).await;
             // These steps wait while the trail fails, because their service events would be lost.
             if self.host.audit.check().is_ok() {
-                results.push(self.keys.complete_rotations(&state).await);
+                results.push(self.keys.complete_rotations().await);
                 self.keys.start_rotations(&state).await;
                 results.push(self.cluster.rotate_domain_key_if_due(&state).await);
             }

@@ -191,9 +191,11 @@ impl<E: NodeEnv> Keys<E> {
     }
 
     /// Completes rotations whose second step is missing. The new material is fenced first.
-    pub(crate) async fn complete_rotations(&self, state: &State) -> Result<(), KmsError> {
+    pub(crate) async fn complete_rotations(&self) -> Result<(), KmsError> {
+        // An earlier state may lack changes that a link has brought since.
+        let state = self.host.node.state();
         let mut keys = state.open_rotations(usize::MAX);
-        keys.retain(|key| self.links.may_activate(state, *key));
+        keys.retain(|key| self.links.may_activate(&state, *key));
         keys.truncate(ROTATIONS_PER_ROUND);
         if keys.is_empty() {
             return Ok(());

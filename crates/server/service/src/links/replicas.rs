@@ -115,7 +115,8 @@ impl<E: NodeEnv> RegionLinks<E> {
                 let why = match behind.as_slice() {
                     [] => "its primary is moving to another Region".to_owned(),
                     _ => format!(
-                        "{} has not pulled the new material yet, or has no backup of it",
+                        "{} has not pulled the new material yet, has no backup of it, or has changes \
+                         that this Region has not pulled",
                         behind.join(", ")
                     ),
                 };
@@ -148,7 +149,7 @@ impl<E: NodeEnv> RegionLinks<E> {
         self.replicas_behind(state, key).is_some_and(|behind| behind.is_empty())
     }
 
-    /// Returns the Regions that have the key, but have not yet applied and fenced its last change,
+    /// Returns the Regions that have the key, but have not yet confirmed its last change,
     /// or wait for a backup. This Region can be among them.
     /// Returns None while the primary is moving.
     fn replicas_behind(&self, state: &State, key: KeyId) -> Option<Vec<Region>> {
@@ -170,7 +171,7 @@ impl<E: NodeEnv> RegionLinks<E> {
         };
         let others = here.related.keys().filter(|region| **region != facts.region && !lost(region));
         let behind = others.filter(|region| {
-            !self.links.has_applied(region, state, row.feed_index)
+            !self.links.has_confirmed(region, state, row.feed_index)
                 || self.links.get(region).awaits_backup
         });
         Some(behind.cloned().collect())

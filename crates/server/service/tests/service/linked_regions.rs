@@ -199,6 +199,7 @@ async fn a_link_of_an_earlier_version_gets_no_row_that_it_cannot_decode() {
     let pull = PullRequest {
         awaits_backup: false,
         without_keys: false,
+        own_head: 0,
         applied: Cursor::default(),
         after: None,
         wait_ms: 0,
@@ -304,6 +305,7 @@ async fn a_leader_without_a_lease_serves_neither_the_feed_nor_key_material() {
     let feed = PullRequest {
         awaits_backup: false,
         without_keys: false,
+        own_head: 0,
         applied: Cursor::default(),
         after: None,
         wait_ms: 0,
