@@ -227,6 +227,7 @@ impl Regions {
         self.rules.lock().check_final(self);
         final_checks::all_decrypt(self).await;
         final_checks::must_agree(self).await;
+        final_checks::must_come_to_rest(self).await;
         self.count_upgraded_links();
         let failures = self.clusters.iter().flat_map(|cluster| cluster.failures());
         failures.for_each(|failure| self.add_violation(format!("A NODE FAILED: {failure}")));

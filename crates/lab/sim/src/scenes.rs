@@ -148,7 +148,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 51] = [
+    pub const ALL: [Self; 53] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -199,6 +199,8 @@ impl Scene {
         Self::Regions(RegionsScene::FormerLeader),
         Self::Regions(RegionsScene::RestoredRegion),
         Self::Regions(RegionsScene::AwaitedMaterial),
+        Self::Regions(RegionsScene::UnknownReplica),
+        Self::Regions(RegionsScene::SecondReplica),
         Self::Regions(RegionsScene::SlowLink),
     ];
 
@@ -256,6 +258,8 @@ impl Scene {
             Self::Regions(RegionsScene::FormerLeader) => "former-leader",
             Self::Regions(RegionsScene::RestoredRegion) => "restored-region",
             Self::Regions(RegionsScene::AwaitedMaterial) => "awaited-material",
+            Self::Regions(RegionsScene::UnknownReplica) => "unknown-replica",
+            Self::Regions(RegionsScene::SecondReplica) => "second-replica",
             Self::Regions(RegionsScene::SlowLink) => "slow-link-between-regions",
         }
     }

@@ -1,6 +1,5 @@
 //! **Key material encrypts only after every Region that has the key also has the material.** So no
-//! Region gets a ciphertext that it cannot decrypt. There are two exceptions. After a promotion,
-//! the lost Region may have created a replica that no other Region knew of. And a Region that comes
+//! Region gets a ciphertext that it cannot decrypt. There is one exception: a Region that comes
 //! back with an old copy of its disks lacks the material that it has received since the copy was
 //! made.
 
@@ -26,8 +25,7 @@ impl MaterialReplication {
                 let Some(key) = state.key(&row.key) else { continue };
                 let material = key.current_material().id;
                 let new = self.current.insert((row.key, material));
-                let exempt = model.promoted.contains(&row.key) || model.restored.contains(&row.key);
-                if !new || exempt {
+                if !new || model.restored.contains(&row.key) {
                     continue;
                 }
                 for (other, state) in latest.iter() {

@@ -15,6 +15,10 @@ use crate::sleep;
 /// How soon after the last fault the Regions must agree. By then leaders are elected, links are
 /// restored, and pending moves, rotations and deletions are complete.
 const AGREE_WITHIN: Duration = Duration::from_secs(60);
+/// How long no Region may publish a change of a key: longer than a round of pulls and housekeeping.
+const REST: Duration = Duration::from_secs(2);
+/// How soon Regions that agree must come to rest.
+const REST_WITHIN: Duration = Duration::from_secs(10);
 /// How soon disabled keys and keys that are pending deletion must be usable again.
 const RESTORED_WITHIN: Duration = Duration::from_secs(30);
 /// How long it takes until all Regions have heard from each other.
@@ -44,6 +48,33 @@ pub(super) async fn must_agree_within(regions: &Regions, within: Duration) {
             return regions.add_violation(format!("REGIONS DIFFER after {within:?}: {what}"));
         }
         sleep(Duration::from_millis(50)).await;
+    }
+}
+
+/// Checks that the Regions stop changing their keys. Regions that answer each other's changes with
+/// new ones for ever also agree now and then.
+pub(super) async fn must_come_to_rest(regions: &Regions) {
+    let last_changes = || {
+        let mut changes = BTreeSet::new();
+        for number in 0..regions.clusters.len() {
+            let Some(state) = regions.leaders_state(number) else { continue };
+            let name = regions.name(number);
+            changes.extend(state.multi_region_keys().map(|row| (name, row.key, row.feed_index)));
+        }
+        changes
+    };
+    let end = regions.world.now() + REST_WITHIN;
+    loop {
+        let before = last_changes();
+        sleep(REST).await;
+        let after = last_changes();
+        if after == before {
+            return;
+        }
+        if regions.world.now() > end {
+            let changed: Vec<_> = after.symmetric_difference(&before).collect();
+            return regions.add_violation(format!("KEYS KEEP CHANGING without calls: {changed:?}"));
+        }
     }
 }
 

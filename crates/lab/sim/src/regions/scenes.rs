@@ -56,6 +56,10 @@ pub enum RegionsScene {
     RestoredRegion,
     /// A Region comes back with old disks, and cannot reach the Region that has a later material.
     AwaitedMaterial,
+    /// After a promotion, one primary creates a replica, and the other one rotates the key.
+    UnknownReplica,
+    /// A Region deletes its replica, gets a new one, and becomes the primary.
+    SecondReplica,
     /// A revocation follows many new replicas over a slow link.
     SlowLink,
 }
@@ -106,6 +110,8 @@ impl SceneContext<'_> {
             RegionsScene::FormerLeader => self.a_former_leader(replicated).await,
             RegionsScene::RestoredRegion => self.a_restored_region(single).await,
             RegionsScene::AwaitedMaterial => self.an_awaited_material(*keys.get(1)?).await,
+            RegionsScene::UnknownReplica => self.an_unknown_replica(*keys.get(1)?).await,
+            RegionsScene::SecondReplica => self.a_second_replica(replicated).await,
             RegionsScene::SlowLink => self.a_slow_link().await,
         }
     }
@@ -256,6 +262,48 @@ impl SceneContext<'_> {
             }
         }
         Some(())
+    }
+
+    /// A promotion leaves a key with two primaries. One creates a replica, which is then cut off. The
+    /// other one, which pulls from nobody, rotates the key, and the first confirms the material. The
+    /// material must not encrypt, whichever of the two is the promoted one.
+    async fn an_unknown_replica(&mut self, key: KeyId) -> Option<()> {
+        let regions = self.regions;
+        let (creator, rotator) = self.rng.pick(&[(THERE, THIRD), (THIRD, THERE)]);
+        self.block_pulls(&[(rotator, creator), (rotator, HERE)]).await;
+        if creator == THIRD {
+            faults::must_promote(regions, THIRD, THERE).await.then_some(())?;
+        }
+        // The call may wait in vain for the other Region's report.
+        regions.change(creator, &MultiRegionChange::Replicate(key, HERE)).await;
+        let materials = |region| Some(regions.leaders_state(region)?.key(&key)?.materials.len());
+        self.until(|| materials(HERE).is_some()).await?;
+        self.block_pulls(&[(HERE, creator), (HERE, rotator)]).await;
+        if rotator == THIRD {
+            faults::must_promote(regions, THIRD, THERE).await.then_some(())?;
+        }
+        self.change(rotator, MultiRegionChange::Rotate(key)).await?;
+        self.until(|| materials(creator) > materials(HERE)).await?;
+        sleep(LONG_POLL_OVER * 2).await;
+        regions.check();
+        // The rotator now learns of the replica, and must wait for it.
+        regions.inter_region.network.heal();
+        self.block_pulls(&[(HERE, creator), (HERE, rotator)]).await;
+        self.until_pulled(rotator, creator).await
+    }
+
+    /// The other Regions keep the record of the first replica's deletion. When the new primary reads
+    /// it in their feeds, it must not respond with a change.
+    async fn a_second_replica(&self, key: KeyId) -> Option<()> {
+        let has_key = || Some(self.regions.leaders_state(THERE)?.key(&key).is_some());
+        self.change(THERE, MultiRegionChange::ScheduleDeletion(key)).await?;
+        faults::advance(self.regions, THERE).await;
+        self.until(|| has_key() == Some(false)).await?;
+        self.until_pulled(HERE, THERE).await?;
+        self.change(HERE, MultiRegionChange::Replicate(key, THERE)).await?;
+        self.until(|| has_key() == Some(true)).await?;
+        self.change(HERE, MultiRegionChange::MovePrimary(key, THERE)).await?;
+        self.until(|| self.regions.primary_of(&key) == Some(THERE)).await
     }
 
     /// The link has 100 kbit/s. The revocation must arrive first, and then all the keys.

@@ -71,6 +71,7 @@ pub(super) fn sabotage_received_views<'a>(
         Bug::SupersededMaterialDropped,
         Bug::LastEpochOnly,
         Bug::RotationUndone,
+        Bug::EarlierDeletionCounts,
     ];
     if !bugs.into_iter().any(on) {
         return Cow::Borrowed(views);
@@ -88,6 +89,13 @@ pub(super) fn sabotage_received_views<'a>(
         else {
             continue;
         };
+        if on(Bug::EarlierDeletionCounts)
+            && let Some(facts) = &state.region
+            && view.deletions.contains_key(&facts.region)
+            && let Some(own) = view.shared.as_mut().and_then(|s| s.related.get_mut(&facts.region))
+        {
+            own.initial.get_or_insert_default();
+        }
         if on(Bug::RotationUndone)
             && let Some(key) = state.key(&view.key)
             && let Some(shared) = view.shared.as_mut().filter(|s| s.version > here.version)
