@@ -228,7 +228,11 @@ const FOUND: &[Case] = &[
     between(Bug::FollowerServesPulls, RegionsScene::FormerLeader, "REGIONS DIFFER"),
     between(Bug::CursorOverHistories, RegionsScene::RestoredRegion, "REGIONS DIFFER"),
     between(Bug::LostTooEarly, RegionsScene::AwaitedMaterial, "A WRONG ERROR"),
-    between(Bug::RotationIgnoresPromotion, RegionsScene::UnknownReplica, "ENCRYPTS TOO EARLY"),
+    between(
+        Bug::RotationIgnoresPromotion,
+        RegionsScene::UnknownReplica,
+        "A MATERIAL ENCRYPTS TOO EARLY",
+    ),
     between(Bug::EarlierDeletionCounts, RegionsScene::SecondReplica, "KEYS KEEP CHANGING"),
     between(Bug::OldEpochAccepted, RegionsScene::LateEpoch, "REGIONS DIFFER"),
     between(Bug::SupersededMaterialDropped, RegionsScene::ReturningPrimary, "REGIONS DIFFER"),
