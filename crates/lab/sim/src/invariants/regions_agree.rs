@@ -138,7 +138,8 @@ fn principals(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let differs = |id: &&PrincipalId| {
         let seen: Vec<_> = all.iter().map(|(region, known)| (region, known.get(*id))).collect();
         let same = seen.iter().all(|(_, one)| *one == seen[0].1);
-        (!same).then(|| format!("principal {}: {seen:?}", id.0))
+        let versions: Vec<_> = states.iter().map(|(_, state)| state.version()).collect();
+        (!same).then(|| format!("principal {}, at Region versions {versions:?}: {seen:?}", id.0))
     };
     ids.iter().filter_map(differs).collect()
 }
