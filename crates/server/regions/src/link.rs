@@ -74,7 +74,9 @@ impl Link {
                 self.confirmations = Confirmations::default();
             }
             (self.applied, self.applied_by) = (request.applied, request.history);
-            let new = Confirmation { applied: request.applied.index, head: request.own_head };
+            let is_copy = request.history != self.read_to_end.history;
+            let head = if is_copy && on(Bug::CopyConfirmsMaterial) { 0 } else { request.own_head };
+            let new = Confirmation { applied: request.applied.index, head };
             self.confirmations.note(new, self.read_of_confirming_history());
             self.awaits_backup = request.awaits_backup;
             self.last_pull = Some(now);
