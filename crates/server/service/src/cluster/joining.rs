@@ -212,8 +212,14 @@ impl<E: NodeEnv> Cluster<E> {
             ).because(Reason::InvitationEnded));
         };
         let command = LeaderCommand::AddNode { node, address, learner: true };
-        self.host.run_on_leader(command, deadline).await?;
-        Ok(node)
+        match self.host.run_on_leader(command, deadline).await {
+            Ok(_) => Ok(node),
+            // A node is also removed if an upgrade is finalized while it joins with an old binary.
+            Err(error) if self.host.node.state().was_removed(node) => {
+                Err(error.because(Reason::InvitationEnded))
+            }
+            Err(error) => Err(error),
+        }
     }
 
     /// Asks the leader to make this node a voter, if it was invited, is a learner, and runs

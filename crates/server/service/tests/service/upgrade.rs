@@ -3,7 +3,7 @@
 use keyward_api::ActionRequest;
 use keyward_api::actions::Action;
 use keyward_authority::{Issuer, signing_request};
-use keyward_model::{ErrorCode, KmsError, Timestamp};
+use keyward_model::{ErrorCode, KmsError, Reason, Timestamp};
 use keyward_regions::LocalRegion;
 use keyward_service::Trace;
 use keyward_state::{Command, RegionVersion};
@@ -117,6 +117,31 @@ async fn an_old_binary_cannot_join_and_does_not_use_up_the_invitation() {
     let error = join(RegionVersion::OLDEST).await.err().unwrap();
     assert!(error.message.contains("supports only version 3"), "{error}");
     assert_eq!(join(RegionVersion::NEWEST).await.unwrap().node, 2);
+}
+
+#[tokio::test]
+async fn an_invitation_ends_if_its_node_is_removed_while_it_joins() {
+    let directory = tempfile::tempdir().unwrap();
+    let kms = region_of_version(RegionVersion::NEWEST, "eu-west-1", directory.path()).await;
+    kms.operate("Invite", &caller(OPERATOR, Issuer::Own), TIMEOUT, |call| {
+        kms.cluster.invite(call, 60_000)
+    })
+    .await
+    .unwrap();
+    let invitation = *kms.node().state().invitations.keys().next().unwrap();
+    let request = signing_request().unwrap().1;
+    let joined = kms.operate("Join", &invitation, TIMEOUT, |call| {
+        kms.cluster.join(call, &request, "127.0.0.1:2".to_owned(), RegionVersion::NEWEST)
+    });
+    let node = joined.await.unwrap().node;
+    let enter = async || {
+        let entered = kms.operate("Enter", &invitation, TIMEOUT, |call| kms.cluster.enter(call));
+        entered.await.unwrap_err().reason()
+    };
+
+    assert_ne!(enter().await, Reason::InvitationEnded, "the node only does not run");
+    LocalRegion::change(&*kms.links, Command::RemoveNodeRoots { node }).await.unwrap();
+    assert_eq!(enter().await, Reason::InvitationEnded);
 }
 
 #[tokio::test]
