@@ -580,8 +580,9 @@ impl Cluster {
             Some(running) => {
                 let s = running.kms.node().status();
                 format!(
-                    "node {}: term {} leader {:?} log {} committed {} applied {} lease {} {} ms fence {} members {:?} changing {} fatal {:?}",
+                    "node {}: version {} term {} leader {:?} log {} committed {} applied {} lease {} {} ms fence {} members {:?} changing {} fatal {:?}",
                     s.node,
+                    running.kms.node().state().version(),
                     s.term,
                     s.leader,
                     s.last_log,
