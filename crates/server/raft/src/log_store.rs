@@ -32,6 +32,7 @@ use crate::addresses::AddressChange;
 use crate::exclusion::Exclusion;
 use crate::lease::LeaseManager;
 use crate::recover::Recovery;
+use crate::state_machine::Position;
 use crate::types::{LeaderId, LogEntry, LogId, Membership, StoredMembership, TypeConfig, Vote};
 use crate::wire;
 
@@ -94,6 +95,9 @@ struct LogCache<E: NodeEnv> {
     /// The membership in force, unless the entries in memory contain a later one. It comes from the
     /// last snapshot, the applied state, or an entry that is no longer in memory.
     base: StoredMembership,
+    /// The last index that `base` accounts for. Entries up to there do not count: a snapshot may have
+    /// replaced them with those of a later leader.
+    base_until: Option<u64>,
 }
 
 /// Returns the membership in an entry, if it has one.
@@ -119,18 +123,26 @@ impl<E: NodeEnv> LogCache<E> {
         }
     }
 
-    /// Replaces `base` with an applied membership, unless `base` is newer. It is newer if a
-    /// snapshot was installed before the entries that it covers are dropped from memory.
+    /// Replaces `base` with the membership of an entry that leaves the memory, unless a snapshot
+    /// covers that entry.
     fn advance_base(&mut self, membership: Option<StoredMembership>) {
-        if let Some(membership) = membership.filter(|m| index_of(m) >= index_of(&self.base)) {
-            self.base = membership;
+        if let Some(membership) = membership.filter(|m| index_of(m) > self.base_until) {
+            (self.base_until, self.base) = (index_of(&membership), membership);
+        }
+    }
+
+    /// Replaces `base` with the membership of an installed snapshot.
+    fn set_base(&mut self, (last, membership): Position) {
+        let until = last.map(|id| id.index);
+        if until >= self.base_until {
+            (self.base_until, self.base) = (until, membership);
         }
     }
 
     /// Returns the last membership, committed or not.
     fn effective(&self) -> Membership {
         let last = self.entries.values().rev().find_map(membership_of::<E>);
-        let last = last.filter(|last| index_of(last) > index_of(&self.base));
+        let last = last.filter(|last| index_of(last) > self.base_until);
         last.as_ref().unwrap_or(&self.base).membership().clone()
     }
 }
@@ -189,8 +201,8 @@ fn corrupt(what: &str, error: impl std::fmt::Display) -> io::Error {
 }
 
 impl<E: NodeEnv> LogStore<E> {
-    /// Reads the log in `store` and starts its writer. `base` is the membership that the state
-    /// machine has applied.
+    /// Reads the log in `store` and starts its writer. `applied` is the position of the state
+    /// machine.
     ///
     /// The writer raises the disk's counter (`disk.rs`) only while the disk is `verified`.
     /// Otherwise the counter of a stale disk would in time reach the value that other nodes
@@ -200,7 +212,7 @@ impl<E: NodeEnv> LogStore<E> {
         env: E,
         store: Arc<dyn Store>,
         leases: Arc<LeaseManager>,
-        base: StoredMembership,
+        applied: Position,
         verified: Arc<AtomicBool>,
     ) -> io::Result<Self> {
         let read = |key: &[u8]| store.get(Table::LogMeta, key);
@@ -237,8 +249,9 @@ impl<E: NodeEnv> LogStore<E> {
             entries.insert(index, entry);
             Ok(())
         })?;
-        let cache =
-            Arc::new(Mutex::new(LogCache { entries, has_shrunk: false, vote, purged, base }));
+        let (base_until, base) = (applied.0.map(|id| id.index), applied.1);
+        let cache = LogCache { entries, has_shrunk: false, vote, purged, base, base_until };
+        let cache = Arc::new(Mutex::new(cache));
         let (writer, writes) = mpsc::channel(WRITES_WAITING_MAX);
         let written = Arc::new(AtomicU64::new(expected.map_or(0, |next| next.saturating_sub(1))));
         let progress = WriterProgress {
@@ -254,9 +267,10 @@ impl<E: NodeEnv> LogStore<E> {
         Ok(log)
     }
 
-    /// Sets the membership of an installed snapshot. It counts unless the log contains a later one.
-    pub(crate) fn set_base_membership(&self, base: StoredMembership) {
-        self.cache.lock().advance_base(Some(base));
+    /// Sets the membership of an installed snapshot. It counts unless the log has one after the
+    /// snapshot's end.
+    pub(crate) fn set_base_membership(&self, snapshot: Position) {
+        self.cache.lock().set_base(snapshot);
         self.publish_membership();
     }
 
@@ -697,7 +711,28 @@ mod tests {
 
     fn cache() -> LogCache<RealEnv> {
         let base = StoredMembership::new(Some(id(1, 1)), voters(&[1, 2, 3]));
-        LogCache { entries: BTreeMap::new(), has_shrunk: false, vote: None, purged: None, base }
+        let (entries, base_until) = (BTreeMap::new(), Some(1));
+        LogCache { entries, has_shrunk: false, vote: None, purged: None, base, base_until }
+    }
+
+    #[test]
+    fn uncommitted_membership_does_not_outlive_a_snapshot_that_replaces_it() {
+        for is_purged_first in [false, true] {
+            let mut cache = cache();
+            let snapshot = (Some(id(2, 9)), cache.base.clone());
+            let removal = RaftEntry::new_membership(id(1, 5), voters(&[1, 3]));
+            let purged = membership_of::<RealEnv>(&removal);
+            if is_purged_first {
+                cache.advance_base(purged.clone());
+            } else {
+                cache.entries.insert(5, removal);
+            }
+            cache.set_base(snapshot);
+            assert_eq!(cache.effective(), voters(&[1, 2, 3]));
+            cache.entries.clear();
+            cache.advance_base(purged);
+            assert_eq!(cache.effective(), voters(&[1, 2, 3]));
+        }
     }
 
     #[test]
@@ -707,7 +742,7 @@ mod tests {
         assert_eq!(cache.effective(), voters(&[1, 2, 3, 4]));
         // A snapshot of entry 9 is installed. The entries that it covers are purged later.
         let of_snapshot = StoredMembership::new(Some(id(2, 8)), voters(&[1, 2, 4, 5]));
-        cache.advance_base(Some(of_snapshot));
+        cache.set_base((Some(id(2, 9)), of_snapshot));
         assert_eq!(cache.effective(), voters(&[1, 2, 4, 5]));
         let purged = std::mem::take(&mut cache.entries);
         cache.advance_base(purged.values().rev().find_map(membership_of::<RealEnv>));

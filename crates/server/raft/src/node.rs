@@ -202,7 +202,6 @@ impl<E: NodeEnv> Node<E> {
         let now = env.boot_now();
         let boot = random_u64(&env);
         let leases = Arc::new(LeaseManager::new(node, boot, config.timers, now));
-        let base = position.1.clone();
         let store = Arc::clone(&log_store);
         let verified = Arc::new(AtomicBool::new(false));
         let log = LogStore::open(
@@ -210,7 +209,7 @@ impl<E: NodeEnv> Node<E> {
             env.clone(),
             store,
             Arc::clone(&leases),
-            base,
+            position.clone(),
             Arc::clone(&verified),
         )?;
         let disks =

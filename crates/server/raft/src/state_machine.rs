@@ -297,7 +297,7 @@ impl<E: NodeEnv> RaftStateMachine<TypeConfig<E>> for StateMachine<E> {
         if position.0 != meta.last_log_id {
             return Err(io::Error::other("the received snapshot ends at an unexpected entry"));
         }
-        self.log.set_base_membership(position.1.clone());
+        self.log.set_base_membership(position.clone());
         *self.progress.position.lock() = position;
         self.publish(state);
         self.progress.create_checkpoint(&self.env, &self.store).await?;

@@ -80,15 +80,9 @@ impl StoreBuilder<Types, LogStore<RealEnv>, Receiver<RealEnv>, TempDir> for Stor
         let (log, rows) = (open("log", &Table::LOG), open("state", &Table::STATE));
         let leases = Arc::new(LeaseManager::new(0, 1, Timers::DEFAULT, Duration::ZERO));
         let (state, position) = load(&*rows).unwrap();
-        let log = LogStore::open(
-            0,
-            RealEnv,
-            log,
-            Arc::clone(&leases),
-            position.1.clone(),
-            Arc::default(),
-        )
-        .unwrap();
+        let log =
+            LogStore::open(0, RealEnv, log, Arc::clone(&leases), position.clone(), Arc::default())
+                .unwrap();
         let (machine, ..) =
             StateMachine::new(RealEnv, Arc::clone(&rows), leases, log.clone(), state, position);
         Ok((directory, log, Receiver(machine, rows)))
