@@ -116,6 +116,9 @@ bugs! {
     // Elections and membership.
     /// A node that the other nodes cannot connect to is elected, and continues to lead.
     UnreachableLeader "unreachable-leader"
+    /// A node that has voted for a later leader reports that it has a leader, because the earlier
+    /// one still sends appends. So a restarted node waits for that leader to accept its disk.
+    DeposedLeaderCounts "deposed-leader-counts"
     /// The voters change although no majority of the new voters responds.
     MajorityNotChecked "majority-not-checked"
     /// A node that shuts down releases neither leadership nor its lease.

@@ -188,7 +188,11 @@ impl<E: NodeEnv> Node<E> {
         }
         match request {
             PeerRequest::Append { rpc, disk } => {
-                self.note_leader_contact();
+                // A leader that hears nobody keeps sending appends after this node has left it.
+                let is_deposed = self.log.saved_vote() > Some(*rpc.vote.leader_id());
+                if !is_deposed || on(Bug::DeposedLeaderCounts) {
+                    self.note_leader_contact();
+                }
                 self.leases.on_append(self.env.boot_now());
                 self.disks.record_counters([(from, disk)]);
                 let range = crate::wire::AppendRange::of(&rpc);
