@@ -180,6 +180,8 @@ bugs! {
     ThrottlesWithoutAsking "throttles-without-asking"
     /// After a second election, the leader grants no share while the first leader's lease could last.
     FormerLeaderNotAsked "former-leader-not-asked"
+    /// A leader that does not know Region time yet begins a quota's window by its own clock.
+    WindowByOwnClock "window-by-own-clock"
 
     // Audit.
     /// A response leaves before its audit record is written.

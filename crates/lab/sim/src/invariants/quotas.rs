@@ -44,6 +44,8 @@ impl QuotaMeters {
     pub(super) fn observe(&mut self, cluster: &Cluster) {
         let world_ms = i64::try_from(cluster.world.now().as_millis()).unwrap_or(i64::MAX);
         let times = cluster.machines().filter_map(|index| cluster.running(index));
+        // A node that does not know Region time returns its own clock.
+        let times = times.filter(|running| running.kms.node().knows_time());
         let times = times.map(|running| running.kms.node().region_now().0 - world_ms);
         if let Some(ahead_ms) = times.max() {
             let before_ms = *self.ahead_ms.get_or_insert(ahead_ms);

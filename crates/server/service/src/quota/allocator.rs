@@ -261,6 +261,10 @@ impl<E: NodeEnv> Quotas<E> {
         demand: &Demand,
         limit: &Limit,
     ) -> Result<Option<(BucketId, u64, TokenGrant)>, String> {
+        // This leader's own clock could begin a later window, which has all its tokens again.
+        let lacks_time = limit.window != Window::Second
+            && !self.host.node.knows_time()
+            && !on(Bug::WindowByOwnClock);
         let region_ms = self.host.node.wall_now().0;
         let now = self.host.boot_now();
         let nodes = self.host.node.members().len() as u64;
@@ -271,7 +275,7 @@ impl<E: NodeEnv> Quotas<E> {
                 Window::Second => term.earlier_tokens_end(),
                 Window::Minute | Window::Day => term.started,
             };
-            if now < since {
+            if now < since || lacks_time {
                 let grant = TokenGrant::RetryAfter(UNDECIDED_RETRY_MS);
                 return (demand.tokens > 0)
                     .then(|| (demand.bucket.clone(), demand.definition, grant));
