@@ -399,8 +399,9 @@ impl Bucket {
     /// Reduces the share to at most `max`, on the leader's request. Returns the remaining share,
     /// and the thousandths of tokens that exceed its burst.
     ///
-    /// A node that still gets calls and has no token to give keeps up to an equal part among
-    /// `nodes`. It would soon ask for that part again, and a share refills nowhere while it moves.
+    /// A node that still gets calls, and has no whole token besides the one for its next call, keeps
+    /// up to an equal part among `nodes`. It would soon ask for that part again, and a share refills
+    /// nowhere while it moves.
     pub(crate) fn reduce_share(
         &self,
         number: (LeaderId, u64),
@@ -414,7 +415,7 @@ impl Bucket {
         }
         let mut result = (Share::NONE, 0);
         self.replace(now, epoch, |old, share, left| {
-            let max = if max.is_none() || left > 1000 {
+            let max = if max.is_none() || left >= 2000 {
                 max
             } else {
                 let Share { rate, burst } = old.total();
@@ -571,6 +572,7 @@ mod tests {
     #[test]
     fn a_busy_node_without_a_spare_token_keeps_up_to_an_equal_part() {
         assert_eq!(reduced(15, 900, 1), (15, 0));
+        assert_eq!(reduced(15, 1900, 1), (15, 0));
         assert_eq!(reduced(100, 900, 1), (20, 0));
         assert_eq!(reduced(100, 900, 60), (60, 0));
     }
