@@ -89,6 +89,8 @@ bugs! {
     /// A node counts as removed once its removal is in the leader's log, so its root is deleted
     /// even if the removal is lost.
     UncommittedRemovalCounts "uncommitted-removal-counts"
+    /// The leases keep an uncommitted membership after a snapshot has replaced its entry.
+    ReplacedMembershipKept "replaced-membership-kept"
     // Rule 6: exemption of the last leader.
     /// A node that wins an election keeps its follower lease.
     KeepLeaseAsLeader "keep-lease-as-leader"

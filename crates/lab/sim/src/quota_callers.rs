@@ -418,6 +418,15 @@ impl QuotaCallers {
         }
     }
 
+    /// Makes twice as many calls on a node as the quota per minute allows, 5 ms apart.
+    pub(crate) async fn offer_minute(self: &Arc<Self>, node: usize) {
+        let limit = self.sim.invariants.meters().meters[QuotaKind::Minute as usize].limit();
+        for _ in 0..2 * limit.limit {
+            self.call(QuotaKind::Minute, node);
+            sleep(Duration::from_millis(5)).await;
+        }
+    }
+
     /// Calls at 1.5 times the shared rate, evenly, on each of the nodes in turn.
     pub(crate) async fn offer_shared(self: &Arc<Self>, nodes: &[usize], lasts: Duration) {
         self.offer(QuotaKind::Shared, nodes, lasts).await;

@@ -46,6 +46,10 @@ const AFTERMATH: Duration = Duration::from_secs(1);
 const DOWN: Duration = Duration::from_millis(2);
 /// How long a leadership transfer may take.
 const TRANSFER_TIMEOUT: Duration = Duration::from_secs(3);
+/// For scenes in which a node must catch up from a snapshot.
+const FREQUENT_SNAPSHOTS: SnapshotConfig = SnapshotConfig { logs_since_last: 10, logs_to_keep: 0 };
+/// After so many changes, such a snapshot covers everything before them.
+const CHANGES_UNTIL_SNAPSHOT: usize = 12;
 
 /// A simulation that stages one rare situation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -73,6 +77,9 @@ pub enum Scene {
     HalfRemoved,
     /// A removal that only the log of an isolated leader contains is requested again.
     UncommittedRemoval,
+    /// A snapshot replaces a removal that only an isolated leader's log contains. Then that node
+    /// leads again.
+    ReplacedRemoval,
     /// A node that waited in isolation with an old copy of its disk restarts.
     StaleDisk,
     /// One follower is down, and the disk of the other one stalls.
@@ -87,6 +94,9 @@ pub enum Scene {
     BusyNodes,
     /// The leader dies under a quota, and its successor has to be elected twice.
     SecondElection,
+    /// A quota per minute is used up. Then a leader with a wrong clock, which does not know Region
+    /// time yet, is asked for tokens.
+    WindowWithoutTime,
     /// Grants reach a follower late, and then the follower is isolated.
     LateGrant,
     /// A call waits for a follower's disk while that follower loses its lease, and the key is
@@ -117,6 +127,8 @@ pub enum Scene {
     MissedDeletion,
     /// The followers cannot connect to the leader.
     UnreachableLeader,
+    /// The leader receives nothing, but still sends, and a follower restarts.
+    DeafLeader,
     /// One follower is isolated, and the removal of the other one is requested.
     RemovalWithoutMajority,
     /// Nodes receive a stop signal.
@@ -148,7 +160,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 53] = [
+    pub const ALL: [Self; 56] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -159,6 +171,7 @@ impl Scene {
         Self::AllClocksAhead,
         Self::HalfRemoved,
         Self::UncommittedRemoval,
+        Self::ReplacedRemoval,
         Self::StaleDisk,
         Self::SlowDisk,
         Self::UnreachableHolder,
@@ -166,6 +179,7 @@ impl Scene {
         Self::BelowQuota,
         Self::BusyNodes,
         Self::SecondElection,
+        Self::WindowWithoutTime,
         Self::LateGrant,
         Self::HeldCall,
         Self::EarlyRequest,
@@ -180,6 +194,7 @@ impl Scene {
         Self::UnsyncedLeader,
         Self::MissedDeletion,
         Self::UnreachableLeader,
+        Self::DeafLeader,
         Self::RemovalWithoutMajority,
         Self::PlannedStops,
         Self::StopsWithWrongClock,
@@ -218,6 +233,7 @@ impl Scene {
             Self::AllClocksAhead => "all-clocks-ahead",
             Self::HalfRemoved => "half-removed",
             Self::UncommittedRemoval => "uncommitted-removal",
+            Self::ReplacedRemoval => "replaced-removal",
             Self::StaleDisk => "stale-disk",
             Self::SlowDisk => "slow-disk",
             Self::UnreachableHolder => "unreachable-holder",
@@ -225,6 +241,7 @@ impl Scene {
             Self::BelowQuota => "below-quota",
             Self::BusyNodes => "busy-nodes",
             Self::SecondElection => "second-election",
+            Self::WindowWithoutTime => "window-without-time",
             Self::LateGrant => "late-grant",
             Self::HeldCall => "held-call",
             Self::EarlyRequest => "early-request",
@@ -239,6 +256,7 @@ impl Scene {
             Self::UnsyncedLeader => "unsynced-leader",
             Self::MissedDeletion => "missed-deletion",
             Self::UnreachableLeader => "unreachable-leader",
+            Self::DeafLeader => "deaf-leader",
             Self::RemovalWithoutMajority => "removal-without-majority",
             Self::PlannedStops => "planned-stops",
             Self::StopsWithWrongClock => "stops-with-wrong-clock",
@@ -281,6 +299,7 @@ impl Scene {
             Self::EarlyFence
             | Self::MinorityFollower
             | Self::LateTransferVote
+            | Self::WindowWithoutTime
             | Self::BusyNodes => 5,
             Self::HalfRemoved
             | Self::UncommittedRemoval
@@ -290,7 +309,7 @@ impl Scene {
         };
         let plan = Plan::calm(seed, machines);
         match self {
-            Self::UnreachableHolder => {
+            Self::UnreachableHolder | Self::WindowWithoutTime => {
                 Plan { quota_settings: Some(QuotaSettings::for_scene()), ..plan }
             }
             Self::BelowQuota | Self::SecondElection | Self::LapsedShare => {
@@ -299,11 +318,10 @@ impl Scene {
             Self::BusyNodes => {
                 Plan { quota_settings: Some(QuotaSettings::with_low_rate(seed)), ..plan }
             }
-            Self::MissedDeletion => Plan {
-                deletions: Deletions::ClockAdvanced,
-                snapshots: SnapshotConfig { logs_since_last: 10, logs_to_keep: 0 },
-                ..plan
-            },
+            Self::MissedDeletion => {
+                Plan { deletions: Deletions::ClockAdvanced, snapshots: FREQUENT_SNAPSHOTS, ..plan }
+            }
+            Self::ReplacedRemoval => Plan { snapshots: FREQUENT_SNAPSHOTS, ..plan },
             Self::StoreLogins | Self::OrphanedKeys => {
                 Plan { deletions: Deletions::ClockAdvanced, ..plan }
             }
@@ -333,6 +351,7 @@ impl Scene {
             (Self::AllClocksAhead, _) => context.all_clocks_ahead().await,
             (Self::HalfRemoved, _) => context.a_removal_half_done().await,
             (Self::UncommittedRemoval, _) => context.an_uncommitted_removal().await,
+            (Self::ReplacedRemoval, _) => context.a_replaced_removal().await,
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,
             (Self::LateGrant, _) => context.a_late_grant().await,
             (Self::HeldCall, _) => context.a_held_call().await,
@@ -349,6 +368,7 @@ impl Scene {
             (Self::UnsyncedLeader, _) => context.an_unsynced_leader().await,
             (Self::MissedDeletion, _) => context.a_missed_deletion().await,
             (Self::UnreachableLeader, _) => context.an_unreachable_leader().await,
+            (Self::DeafLeader, _) => context.a_deaf_leader().await,
             (Self::RemovalWithoutMajority, _) => context.a_removal_without_a_majority().await,
             (Self::PlannedStops, _) => context.planned_stops().await,
             (Self::StopsWithWrongClock, _) => context.stops_with_a_wrong_clock().await,
@@ -372,8 +392,12 @@ impl Scene {
             (Self::SecondElection, Some(quota_callers)) => {
                 context.a_second_election(quota_callers).await
             }
+            (Self::WindowWithoutTime, Some(quota_callers)) => {
+                context.a_window_without_time(quota_callers).await
+            }
             (
                 Self::UnreachableHolder
+                | Self::WindowWithoutTime
                 | Self::LapsedShare
                 | Self::BelowQuota
                 | Self::BusyNodes

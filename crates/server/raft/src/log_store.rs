@@ -133,7 +133,10 @@ impl<E: NodeEnv> LogCache<E> {
 
     /// Replaces `base` with the membership of an installed snapshot.
     fn set_base(&mut self, (last, membership): Position) {
-        let until = last.map(|id| id.index);
+        let until = match on(Bug::ReplacedMembershipKept) {
+            true => index_of(&membership),
+            false => last.map(|id| id.index),
+        };
         if until >= self.base_until {
             (self.base_until, self.base) = (until, membership);
         }

@@ -32,6 +32,21 @@ impl SceneContext {
         Some(())
     }
 
+    /// The leader receives nothing, so it cannot accept the disk of a follower that restarts. Its
+    /// appends still arrive. The followers must verify that disk themselves, and elect a leader.
+    pub(super) async fn a_deaf_leader(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (restarted, other) = self.others(leader)?;
+        for follower in [restarted, other] {
+            self.cut(follower, leader);
+        }
+        sleep(self.rng.between_ms(0, 1500)).await;
+        self.restart(restarted).await;
+        let fault = || format!("machine {restarted} restarted while the leader heard nobody");
+        must_serve(&self.sim, &[restarted, other], 2, fault).await;
+        Some(())
+    }
+
     /// One follower is isolated, and an operator requests the removal of the other one. The
     /// remaining voters would have no majority, so the Region must reject that, and keep serving.
     pub(super) async fn a_removal_without_a_majority(&mut self) -> Option<()> {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use super::{AFTERMATH, DOWN, SceneContext};
+use super::{AFTERMATH, CHANGES_UNTIL_SNAPSHOT, DOWN, SceneContext};
 use crate::cluster::CrashKind;
 use crate::faults::{advance_clock, must_be_rejected, replace};
 use crate::final_checks::deleted_keys_are_purged;
@@ -31,8 +31,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 const DELETED_KEY: usize = 1;
 /// How far the leader's wall clock is ahead: not so far that it transfers leadership.
 const TOLERATED_AHEAD_MS: i64 = 9_000;
-/// The changes after a deletion: enough for a snapshot that covers it.
-const CHANGES_UNTIL_SNAPSHOT: usize = 12;
 
 impl SceneContext {
     /// One follower is down, and the disk of the other one stalls repeatedly. The leader must keep

@@ -25,9 +25,7 @@ impl SceneContext {
     /// fences. Then the old leader may still grant it a lease, as long as the last acknowledgement
     /// of the old leader by a majority is valid.
     pub(super) async fn a_fence_before_the_vote(&mut self) -> Option<()> {
-        while let Some(spare) = self.sim.cluster.next_spare() {
-            self.join(spare, true).await?;
-        }
+        self.join_all().await?;
         for _ in 0..TRIES {
             let leader = self.leader().await?;
             let mut far = self.sim.cluster.others(leader);

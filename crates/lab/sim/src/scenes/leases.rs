@@ -94,9 +94,7 @@ impl SceneContext {
     /// A leader without a majority must not extend leases, because the next leader does not wait
     /// for such extensions.
     pub(super) async fn a_follower_with_the_old_leader(&mut self) -> Option<()> {
-        while let Some(spare) = self.sim.cluster.next_spare() {
-            self.join(spare, true).await?;
-        }
+        self.join_all().await?;
         let leader = self.leader().await?;
         let mut majority = self.sim.cluster.others(leader);
         let follower = majority.swap_remove(self.rng.index(majority.len()));

@@ -5,7 +5,7 @@ use std::time::Duration;
 use keyward_model::NodeId;
 use openraft_rt::AsyncRuntime;
 
-use super::{AFTERMATH, SceneContext};
+use super::{AFTERMATH, CHANGES_UNTIL_SNAPSHOT, SceneContext};
 use crate::cluster::{CrashKind, operator};
 use crate::faults::{MembershipStep, Operator};
 use crate::final_checks::must_complete;
@@ -21,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(8);
 const LEASE_OVER: Duration = Duration::from_secs(4);
 /// The pause between the two requests for the same removal.
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
+/// After this, a removal is announced, and waits for the end of the node's lease.
+const ANNOUNCED_AFTER: Duration = Duration::from_secs(1);
 /// How long the others need to elect a new leader.
 const ELECTION_TIME: Duration = Duration::from_millis(1500);
 
@@ -52,6 +54,14 @@ impl SceneContext {
         })
         .await?;
         self.isolate(machine);
+        Some(())
+    }
+
+    /// Makes the nodes of all spare machines voters.
+    pub(super) async fn join_all(&self) -> Option<()> {
+        while let Some(spare) = self.sim.cluster.next_spare() {
+            self.join(spare, true).await?;
+        }
         Some(())
     }
 
@@ -140,6 +150,35 @@ impl SceneContext {
         // If the node was removed, it must not serve calls.
         sleep(LEASE_OVER).await;
         self.complete_removal(added).await;
+        Some(())
+    }
+
+    /// A leader logs the removal of a follower, and is isolated before the entry reaches anyone. It
+    /// catches up from a snapshot of the next leader, and leads again. The follower is still a
+    /// member, and must get its lease.
+    pub(super) async fn a_replaced_removal(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (kept, other) = self.others(leader)?;
+        let cluster = &self.sim.cluster;
+        drop(self.remove(leader, cluster.id(kept))?);
+        sleep(ANNOUNCED_AFTER).await;
+        for follower in [kept, other] {
+            cluster.network.block_entries(cluster.id(follower));
+        }
+        self.until(leader_at(MembershipStep::Removing, cluster.id(kept))).await?;
+        self.heal();
+        self.isolate(leader);
+        // The request must have ended, or the node would repeat it as leader.
+        sleep(TIMEOUT).await;
+        for _ in 0..2 * CHANGES_UNTIL_SNAPSHOT {
+            self.create_key_through(other).await?;
+        }
+        let before = cluster.installed_snapshots();
+        self.heal();
+        self.until(|_| (cluster.installed_snapshots() > before).then_some(())).await?;
+        self.transfer_leadership(self.leader().await?, leader);
+        self.until_leads(leader).await?;
+        sleep(LEASE_OVER).await;
         Some(())
     }
 

@@ -70,6 +70,7 @@ impl SceneContext {
     /// Each node throttles so rarely that it forgets the shortage, and asks for all tokens again.
     /// The shares must stay where they are used, but must still move for a bunch of calls.
     pub(super) async fn busy_nodes(&mut self, quota_callers: &Arc<QuotaCallers>) -> Option<()> {
+        self.join_all().await?;
         self.leader().await?;
         for _ in 0..TRIES {
             // The burst fills up, and the nodes forget the last shortage.
@@ -77,6 +78,31 @@ impl SceneContext {
             quota_callers.must_get_shared_quota(&self.sim.cluster.members()).await;
         }
         quota_callers.must_not_be_throttled(&mut self.rng).await;
+        Some(())
+    }
+
+    /// The quota of a minute is used up. Only one follower reaches the next leader, which is too few
+    /// to tell it Region time. That leader's own clock shows a later minute, but the follower must
+    /// get no tokens.
+    pub(super) async fn a_window_without_time(
+        &mut self,
+        quota_callers: &Arc<QuotaCallers>,
+    ) -> Option<()> {
+        self.join_all().await?;
+        let first = self.leader().await?;
+        let others = self.sim.cluster.others(first);
+        let (next, asking) = (*others.first()?, *others.last()?);
+        // After this, every clock shows the same minute.
+        sleep(LEASE_TIME).await;
+        quota_callers.offer_minute(first).await;
+        // The use is recorded.
+        sleep(2 * LEASE_TIME).await;
+        self.elect_without_time(first, next).await?;
+        for other in self.sim.cluster.others(next).into_iter().filter(|other| *other != asking) {
+            self.block_connections(other, next);
+        }
+        quota_callers.offer_minute(asking).await;
+        self.heal();
         Some(())
     }
 

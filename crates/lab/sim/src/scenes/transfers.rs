@@ -50,9 +50,7 @@ impl SceneContext {
     /// lacks the entries of the next leader, so it grants the vote, although that leader serves on
     /// its acknowledgements. It must not then help to elect a third node, which exempts that leader.
     pub(super) async fn a_late_transfer_vote(&mut self) -> Option<()> {
-        while let Some(spare) = self.sim.cluster.next_spare() {
-            self.join(spare, true).await?;
-        }
+        self.join_all().await?;
         for _ in 0..TRIES {
             let staged = self.stage_late_vote().await;
             self.heal();
@@ -107,18 +105,24 @@ impl SceneContext {
         Some(())
     }
 
+    /// Restarts `next` with a wall clock that is a year ahead, and lets it take over from `first`
+    /// before any grant has told it Region time.
+    pub(super) async fn elect_without_time(&self, first: usize, next: usize) -> Option<()> {
+        self.sim.cluster.wall_clocks.set_offset(next, AHEAD_MS);
+        self.block_connections(next, first);
+        self.restart(next).await;
+        sleep(VOTES_AFTER).await;
+        self.transfer_leadership(first, next);
+        self.until_leads(next).await
+    }
+
     /// A follower restarts with a wall clock that is a year ahead. It becomes leader before any
     /// grant has told it Region time, and no other clock reaches it for a while. Its own clock says
     /// that all certificates have expired, so it must not serve yet, nor count as healthy.
     pub(super) async fn a_leader_without_time(&mut self) -> Option<()> {
         let first = self.leader().await?;
         let (next, third) = self.others(first)?;
-        self.sim.cluster.wall_clocks.set_offset(next, AHEAD_MS);
-        self.block_connections(next, first);
-        self.restart(next).await;
-        sleep(VOTES_AFTER).await;
-        self.transfer_leadership(first, next);
-        self.until_leads(next).await?;
+        self.elect_without_time(first, next).await?;
         self.block_connections(first, next);
         self.block_connections(third, next);
         let sim = Arc::clone(&self.sim);

@@ -168,6 +168,7 @@ const FOUND: &[Case] = &[
     staged(Bug::DiskCounterIgnored, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
     staged(Bug::ServesBeforeTime, Scene::LeaderWithoutTime, "AN UNEXPECTED ERROR"),
     staged(Bug::UnreachableLeader, Scene::UnreachableLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
+    staged(Bug::DeposedLeaderCounts, Scene::DeafLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
     staged(Bug::StopsLikeACrash, Scene::PlannedStops, "A PLANNED STOP DISRUPTS SERVICE"),
     staged(Bug::ReleaseBeforeDrain, Scene::PlannedStops, "A PLANNED STOP FAILS CALLS"),
     staged(
@@ -191,8 +192,10 @@ const FOUND: &[Case] = &[
     staged(Bug::WaitsForLostLeader, Scene::LostLeader, "A CHANGE WAITS FOR A LOST LEADER"),
     staged(Bug::NoWaitForFollowedLeader, Scene::MissedLeader, "STALE"),
     staged(Bug::UncommittedRemovalCounts, Scene::UncommittedRemoval, "A REMOVED NODE SERVES"),
+    staged(Bug::ReplacedMembershipKept, Scene::ReplacedRemoval, "NO RECOVERY"),
     staged(Bug::UnverifiedDiskCounts, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
     staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, "MORE THAN THE QUOTA"),
+    staged(Bug::WindowByOwnClock, Scene::WindowWithoutTime, "MORE THAN THE QUOTA"),
     staged(Bug::FormerLeaderNotAsked, Scene::SecondElection, "LESS THAN THE QUOTA"),
     staged(Bug::LapsedTokensReturned, Scene::LapsedShare, "MORE THAN THE QUOTA"),
     staged(Bug::SmallQuotaInAdvance, Scene::BelowQuota, "THROTTLED BELOW THE QUOTA"),
