@@ -335,10 +335,10 @@ pub async fn region(
             match format {
                 Format::Json => print_fields(format, &fields![Keys = promoted.keys]),
                 Format::Table => outln!(
-                    "{} keys whose primary was in {lost} now have it here. {lost} steps down when \
+                    "The primary of {} has moved here from {lost}. {lost} steps down when \
                      it comes back. The changes that it had not shipped are then in its `keyward \
                      region report`.",
-                    promoted.keys
+                    count_keys(promoted.keys)
                 ),
             }
         }
@@ -414,8 +414,8 @@ async fn fail_over(client: &Client, format: Format, to: String, wait: u64) -> Re
                 }
                 Format::Table if left == 0 => {
                     outln!(
-                        "{offered} keys now have their primary in {to}, after {took:.1} s; nothing \
-                         was lost"
+                        "The primary of {} is in {to} now, after {took:.1} s; nothing was lost",
+                        count_keys(offered)
                     );
                 }
                 Format::Table => outln!(
@@ -490,7 +490,10 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
         );
     }
     if status.reconciliations > 0 {
-        outln!("{} keys wait for a decision: keyward region report", status.reconciliations);
+        outln!(
+            "A decision is open for {}: keyward region report",
+            count_keys(status.reconciliations)
+        );
     }
     let rows: Vec<_> = status
         .links
@@ -593,6 +596,10 @@ fn show_report(format: Format, entries: &[v1::Reconciliation]) {
              keyward region reconcile KEY discard|apply|separate"
         );
     }
+}
+
+fn count_keys(count: u64) -> String {
+    format!("{count} key{}", if count == 1 { "" } else { "s" })
 }
 
 #[cfg(test)]
