@@ -624,16 +624,22 @@ async fn a_rotation_can_be_completed_without_an_unreachable_region() {
     regions.run_ok(VIRGINIA, &["key", "rotate", &key]);
     let status = regions.json(VIRGINIA, &["key", "replication", &key]);
     assert_eq!(status["RotationWaits"], true, "{status}");
+    let way_out = format!("keyward key rotate {key} ");
+    let table = regions.run_ok(VIRGINIA, &["key", "replication", &key]);
+    assert!(table.contains(&way_out) && table.contains("--without-region eu-west-1"), "{table}");
+    let error = regions.run_err(VIRGINIA, &["key", "rotate", &key]);
+    assert!(error.contains(&format!("`keyward key replication {key}`")), "{error}");
     // The command names another Region than the unreachable one.
     let rotate = ["key", "rotate", &key, "--without-region"];
     let error = regions.run_err(VIRGINIA, &[&rotate[..], &[SYDNEY, "--timeout", "2"]].concat());
     assert!(error.contains("eu-west-1 has not pulled the new material yet"), "{error}");
+    assert!(error.contains(&format!("`{way_out}--without-region eu-west-1`")), "{error}");
     for invalid in [VIRGINIA, "mars-north-1"] {
         let error = regions.run_err(VIRGINIA, &[&rotate[..], &[invalid]].concat());
         assert!(error.contains(&format!("{invalid} has no replica")), "{error}");
     }
     let error = regions.run_err(SYDNEY, &[&rotate[..], &[IRELAND]].concat());
-    assert!(error.contains("is not a multi-region primary key"), "{error}");
+    assert!(error.contains("primary key. Its primary is in us-east-1."), "{error}");
     assert_eq!(current(virginia).await, old);
 
     // The pending rotation is completed. No second one is started.

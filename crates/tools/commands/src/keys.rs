@@ -201,11 +201,12 @@ pub enum KeyCommand {
     Deletion(DeletionCommand),
     /// Rotate the key material now
     #[command(
-        after_help = "A multi-Region key encrypts with the new material once every Region that has the key has the material. After a
-compromise, do not wait for an unreachable Region:
-  keyward key rotate mrk-1234... --without-region eu-west-1
-Until that Region is back and has the material, it cannot decrypt what the new material encrypts, and it encrypts with
-the old material."
+        after_help = "A multi-Region key encrypts with the new material once every Region that has the key has the material.
+After a compromise, do not wait for an unreachable Region. Until that Region is back and has the material, it cannot
+decrypt what the new material encrypts, and it encrypts with the old material.
+
+Example:
+  keyward key rotate mrk-1234... --without-region eu-west-1"
     )]
     Rotate {
         /// Id, ARN or alias of the key

@@ -106,6 +106,16 @@ impl<E: NodeEnv> RegionLinks<E> {
                 break (Arc::clone(&state), behind.clone());
             }
             if self.host.boot_now() + ROTATION_RESPONSE_TIME >= deadline {
+                let own = state.region.as_ref().map(|facts| &facts.region);
+                let absent = behind.iter().flatten().filter(|region| Some(*region) != own);
+                let options: Vec<_> = absent.map(|it| format!("--without-region {it}")).collect();
+                let skip = match options.join(" ").as_str() {
+                    "" => String::new(),
+                    options => format!(
+                        ". To complete it now, without the absent Regions: `keyward key rotate \
+                         {key} {options}`"
+                    ),
+                };
                 let behind: Vec<String> = behind
                     .into_iter()
                     .flatten()
@@ -122,8 +132,7 @@ impl<E: NodeEnv> RegionLinks<E> {
                 };
                 return Err(KmsError::unknown_outcome(format!(
                     "the rotation of {key} has started, but is not complete: {why}. It will be \
-                     completed automatically. To complete it without an absent Region, name each \
-                     one: `keyward key rotate {key} --without-region REGION`"
+                     completed automatically{skip}"
                 )));
             }
             self.host.env().sleep(WAIT_POLL_INTERVAL).await;

@@ -68,6 +68,23 @@ pub(super) fn show_key(format: Format, key: Option<v1::KeyMetadata>) {
     print_fields(format, &fields);
 }
 
+fn what_rotation_waits_for(status: &v1::GetKeyReplicationStatusResponse) -> String {
+    let behind = status.regions.iter().filter(|one| !one.primary && !one.up_to_date);
+    let behind: Vec<&str> = behind.map(|one| one.region.as_str()).collect();
+    let (awaited, skipped) = match behind.as_slice() {
+        [] => ("every Region has the new material".to_owned(), "REGION".to_owned()),
+        _ => (
+            format!("the new material is in {}", behind.join(", ")),
+            behind.join(" --without-region "),
+        ),
+    };
+    format!(
+        "waits until {awaited}. To continue without an unreachable Region: keyward key rotate {} \
+         --without-region {skipped}",
+        status.key_id
+    )
+}
+
 pub(super) fn show_replication(format: Format, status: &v1::GetKeyReplicationStatusResponse) {
     if format == Format::Json {
         let regions: Vec<_> = status
@@ -106,8 +123,7 @@ pub(super) fn show_replication(format: Format, status: &v1::GetKeyReplicationSta
         fields.add(fields![OfferedTo = to]);
     }
     if status.rotation_waits {
-        fields.add(fields![Rotation = "waits until every Region has the new material. To continue without an unreachable \
-                 Region: keyward key rotate KEY --without-region REGION"]);
+        fields.add(fields![Rotation = what_rotation_waits_for(status)]);
     }
     fields.add(fields![Change = status.change]);
     print_fields(format, &fields);

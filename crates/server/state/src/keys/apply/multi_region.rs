@@ -67,10 +67,12 @@ impl KeysPart {
             return Ok(());
         }
         let (_, replication) = self.replication_of(key)?;
-        if replication.version.epoch.region != self.own_region()? {
+        let primary = &replication.version.epoch.region;
+        if *primary != self.own_region()? {
+            let arn = self.key_arn(key);
             return Err(KmsError::new(
                 ErrorCode::UnsupportedOperationException,
-                format!("{} is not a multi-region primary key.", self.key_arn(key)),
+                format!("{arn} is not a multi-region primary key. Its primary is in {primary}."),
             ));
         }
         if replication.offer.is_some() || replication.former_primary.is_some() {

@@ -52,10 +52,11 @@ impl Tx<'_, KeysPart> {
             if kind == RotationKind::Automatic {
                 return Ok(Reply::Introduced(pending.id));
             }
-            return Err(KmsError::new(
-                ErrorCode::ConflictException,
-                format!("a rotation of {arn} is under way; try again when it is done"),
-            ));
+            let mut why = format!("a rotation of {arn} is under way; try again when it is done");
+            if id.is_multi_region() {
+                why += &format!(". `keyward key replication {id}` shows what it waits for");
+            }
+            return Err(KmsError::new(ErrorCode::ConflictException, why));
         }
         self.check_material_count(&key)?;
         match kind {
