@@ -624,16 +624,24 @@ async fn a_rotation_can_be_completed_without_an_unreachable_region() {
     regions.run_ok(VIRGINIA, &["key", "rotate", &key]);
     let status = regions.json(VIRGINIA, &["key", "replication", &key]);
     assert_eq!(status["RotationWaits"], true, "{status}");
-    let way_out = format!("keyward key rotate {key} ");
-    let table = regions.run_ok(VIRGINIA, &["key", "replication", &key]);
-    assert!(table.contains(&way_out) && table.contains("--without-region eu-west-1"), "{table}");
+    let replication = || regions.run_ok(VIRGINIA, &["key", "replication", &key]);
+    regions
+        .wait(VIRGINIA, "only Ireland is awaited", async |_| {
+            replication().contains("waits until the new material is in eu-west-1.")
+        })
+        .await;
+    let table = replication();
+    let advice = table.lines().find_map(|line| line.split_once(": keyward ")).expect("a command").1;
     let error = regions.run_err(VIRGINIA, &["key", "rotate", &key]);
     assert!(error.contains(&format!("`keyward key replication {key}`")), "{error}");
     // The command names another Region than the unreachable one.
     let rotate = ["key", "rotate", &key, "--without-region"];
     let error = regions.run_err(VIRGINIA, &[&rotate[..], &[SYDNEY, "--timeout", "2"]].concat());
     assert!(error.contains("eu-west-1 has not pulled the new material yet"), "{error}");
-    assert!(error.contains(&format!("`{way_out}--without-region eu-west-1`")), "{error}");
+    assert!(
+        error.contains(&format!("`keyward key rotate {key} --without-region eu-west-1`")),
+        "{error}"
+    );
     for invalid in [VIRGINIA, "mars-north-1"] {
         let error = regions.run_err(VIRGINIA, &[&rotate[..], &[invalid]].concat());
         assert!(error.contains(&format!("{invalid} has no replica")), "{error}");
@@ -643,7 +651,7 @@ async fn a_rotation_can_be_completed_without_an_unreachable_region() {
     assert_eq!(current(virginia).await, old);
 
     // The pending rotation is completed. No second one is started.
-    regions.run_ok(VIRGINIA, &[&rotate[..], &[IRELAND]].concat());
+    regions.run_ok(VIRGINIA, &advice.split_whitespace().collect::<Vec<_>>());
     let new = current(virginia).await;
     assert_ne!(new, old);
     let rotations = regions.json(VIRGINIA, &["key", "rotations", &key]);
