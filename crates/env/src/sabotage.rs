@@ -121,6 +121,8 @@ bugs! {
     /// A node that has voted for a later leader reports that it has a leader, because the earlier
     /// one still sends appends. So a restarted node waits for that leader to accept its disk.
     DeposedLeaderCounts "deposed-leader-counts"
+    /// A node whose invitation ends while it is added becomes a member that never gets to vote.
+    EndedInvitationAdmits "ended-invitation-admits"
     /// The voters change although no majority of the new voters responds.
     MajorityNotChecked "majority-not-checked"
     /// A node that shuts down releases neither leadership nor its lease.

@@ -80,6 +80,8 @@ pub enum Scene {
     /// A snapshot replaces a removal that only an isolated leader's log contains. Then that node
     /// leads again.
     ReplacedRemoval,
+    /// An invitation ends just before the leader registers the root of its node.
+    EndedInvitation,
     /// A node that waited in isolation with an old copy of its disk restarts.
     StaleDisk,
     /// One follower is down, and the disk of the other one stalls.
@@ -160,7 +162,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 56] = [
+    pub const ALL: [Self; 57] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -172,6 +174,7 @@ impl Scene {
         Self::HalfRemoved,
         Self::UncommittedRemoval,
         Self::ReplacedRemoval,
+        Self::EndedInvitation,
         Self::StaleDisk,
         Self::SlowDisk,
         Self::UnreachableHolder,
@@ -234,6 +237,7 @@ impl Scene {
             Self::HalfRemoved => "half-removed",
             Self::UncommittedRemoval => "uncommitted-removal",
             Self::ReplacedRemoval => "replaced-removal",
+            Self::EndedInvitation => "ended-invitation",
             Self::StaleDisk => "stale-disk",
             Self::SlowDisk => "slow-disk",
             Self::UnreachableHolder => "unreachable-holder",
@@ -304,6 +308,7 @@ impl Scene {
             Self::HalfRemoved
             | Self::UncommittedRemoval
             | Self::UncommittedLearner
+            | Self::EndedInvitation
             | Self::MissedDeletion => 4,
             _ => 3,
         };
@@ -322,7 +327,7 @@ impl Scene {
                 Plan { deletions: Deletions::ClockAdvanced, snapshots: FREQUENT_SNAPSHOTS, ..plan }
             }
             Self::ReplacedRemoval => Plan { snapshots: FREQUENT_SNAPSHOTS, ..plan },
-            Self::StoreLogins | Self::OrphanedKeys => {
+            Self::StoreLogins | Self::OrphanedKeys | Self::EndedInvitation => {
                 Plan { deletions: Deletions::ClockAdvanced, ..plan }
             }
             Self::SlowLink => Plan { snapshots: SnapshotConfig::default(), ..plan },
@@ -352,6 +357,7 @@ impl Scene {
             (Self::HalfRemoved, _) => context.a_removal_half_done().await,
             (Self::UncommittedRemoval, _) => context.an_uncommitted_removal().await,
             (Self::ReplacedRemoval, _) => context.a_replaced_removal().await,
+            (Self::EndedInvitation, _) => context.an_ended_invitation().await,
             (Self::StaleDisk, _) => context.a_stale_disk_that_waits().await,
             (Self::LateGrant, _) => context.a_late_grant().await,
             (Self::HeldCall, _) => context.a_held_call().await,

@@ -85,7 +85,8 @@ impl<'a> Operator<'a> {
         }
     }
 
-    async fn invite(&mut self) -> (NodeId, InvitationId) {
+    /// Creates an invitation. Returns it with the id of its node.
+    pub(crate) async fn invite(&mut self) -> (NodeId, InvitationId) {
         loop {
             let invited = self.try_once(|kms| async move {
                 let invited = kms

@@ -7,7 +7,7 @@ use openraft_rt::AsyncRuntime;
 
 use super::{AFTERMATH, CHANGES_UNTIL_SNAPSHOT, SceneContext};
 use crate::cluster::{CrashKind, operator};
-use crate::faults::{MembershipStep, Operator};
+use crate::faults::{MembershipStep, Operator, advance_clock};
 use crate::final_checks::must_complete;
 use crate::runtime::{HARNESS, JoinHandle, SimRuntime};
 use crate::simulation::Simulation;
@@ -23,6 +23,8 @@ const LEASE_OVER: Duration = Duration::from_secs(4);
 const REPEATED_AFTER: Duration = Duration::from_millis(100);
 /// After this, a removal is announced, and waits for the end of the node's lease.
 const ANNOUNCED_AFTER: Duration = Duration::from_secs(1);
+/// In this time, a request reaches the leader's log.
+const LOGGED_AFTER: Duration = Duration::from_millis(150);
 /// How long the others need to elect a new leader.
 const ELECTION_TIME: Duration = Duration::from_millis(1500);
 
@@ -179,6 +181,43 @@ impl SceneContext {
         self.transfer_leadership(self.leader().await?, leader);
         self.until_leads(leader).await?;
         sleep(LEASE_OVER).await;
+        Some(())
+    }
+
+    /// An invitation is so old that the next one deletes it. That change is logged but not committed
+    /// when the leader adds the old invitation's node. The machine must be able to join again.
+    pub(super) async fn an_ended_invitation(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let cluster = &self.sim.cluster;
+        let machine = cluster.next_spare()?;
+        cluster.begin_maintenance(machine).then_some(())?;
+        let old = Operator::of(&self.sim, machine).invite_machine().await?;
+        advance_clock(&self.sim, leader).await.then_some(())?;
+        sleep(LEASE_OVER).await;
+        // The leader begins to add the node, and waits for its response.
+        cluster.freeze(machine, true, Duration::ZERO);
+        let sim = std::sync::Arc::clone(&self.sim);
+        let joins = cluster.world.spawn_in(HARNESS, async move {
+            let mut operator = Operator::of(&sim, machine);
+            let mut invitation = Some(old);
+            while let Some(next) = invitation
+                && !operator.become_voter(next).await
+            {
+                invitation = operator.invite_machine().await;
+            }
+        });
+        sleep(LOGGED_AFTER).await;
+        for follower in cluster.others(leader) {
+            cluster.network.block_entries(cluster.id(follower));
+        }
+        let sim = std::sync::Arc::clone(&self.sim);
+        let invites = async move { Operator::of(&sim, machine).invite().await };
+        drop(cluster.world.spawn_in(HARNESS, invites));
+        sleep(LOGGED_AFTER).await;
+        cluster.freeze(machine, false, Duration::ZERO);
+        sleep(LOGGED_AFTER).await;
+        self.heal();
+        must_complete(&self.sim, joins).await;
         Some(())
     }
 

@@ -193,6 +193,7 @@ const FOUND: &[Case] = &[
     staged(Bug::NoWaitForFollowedLeader, Scene::MissedLeader, "STALE"),
     staged(Bug::UncommittedRemovalCounts, Scene::UncommittedRemoval, "A REMOVED NODE SERVES"),
     staged(Bug::ReplacedMembershipKept, Scene::ReplacedRemoval, "NO RECOVERY"),
+    staged(Bug::EndedInvitationAdmits, Scene::EndedInvitation, "A MEMBERSHIP CHANGE HANGS"),
     staged(Bug::UnverifiedDiskCounts, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
     staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, "MORE THAN THE QUOTA"),
     staged(Bug::WindowByOwnClock, Scene::WindowWithoutTime, "MORE THAN THE QUOTA"),

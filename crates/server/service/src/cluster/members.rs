@@ -152,8 +152,18 @@ impl<E: NodeEnv> Cluster<E> {
             )));
         }
         self.host.change(deadline, Command::RegisterRoot { root: root.clone(), node }).await?;
-        // An upgrade can have been finalized meanwhile. From now on, that needs this node.
-        if let Err(error) = check_joining_version(&self.host.node.state(), newest) {
+        // Meanwhile, an upgrade can have been finalized, or the invitation can have ended. From now
+        // on, an upgrade needs this node, and its invitation is kept.
+        let state = self.host.node.state();
+        let has_ended = invited && !was_invited(&state, node) && !on(Bug::EndedInvitationAdmits);
+        let admitted = match has_ended {
+            true => Err(invalid_state(format!(
+                "the invitation of node {node} has ended: ask an operator for a new one (`keyward \
+                 cluster invite`)"
+            ))),
+            false => check_joining_version(&state, newest),
+        };
+        if let Err(error) = admitted {
             self.host.change(deadline, Command::RemoveNodeRoots { node }).await?;
             return Err(error);
         }
