@@ -121,6 +121,10 @@ bugs! {
     /// A node that has voted for a later leader reports that it has a leader, because the earlier
     /// one still sends appends. So a restarted node waits for that leader to accept its disk.
     DeposedLeaderCounts "deposed-leader-counts"
+    /// A leader that has lost its majority still tells a restarted node to wait for it.
+    IsolatedLeaderCounts "isolated-leader-counts"
+    /// Only a node that has had no leader since its start offers its log.
+    LogOfferedOnlyAtStart "log-offered-only-at-start"
     /// A node whose invitation ends while it is added becomes a member that never gets to vote.
     EndedInvitationAdmits "ended-invitation-admits"
     /// The voters change although no majority of the new voters responds.

@@ -131,6 +131,8 @@ pub enum Scene {
     UnreachableLeader,
     /// The leader receives nothing, but still sends, and a follower restarts.
     DeafLeader,
+    /// The leader can open no connection and has the longest log, and a follower restarts.
+    MuteLeader,
     /// One follower is isolated, and the removal of the other one is requested.
     RemovalWithoutMajority,
     /// Nodes receive a stop signal.
@@ -162,7 +164,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 57] = [
+    pub const ALL: [Self; 58] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -198,6 +200,7 @@ impl Scene {
         Self::MissedDeletion,
         Self::UnreachableLeader,
         Self::DeafLeader,
+        Self::MuteLeader,
         Self::RemovalWithoutMajority,
         Self::PlannedStops,
         Self::StopsWithWrongClock,
@@ -261,6 +264,7 @@ impl Scene {
             Self::MissedDeletion => "missed-deletion",
             Self::UnreachableLeader => "unreachable-leader",
             Self::DeafLeader => "deaf-leader",
+            Self::MuteLeader => "mute-leader",
             Self::RemovalWithoutMajority => "removal-without-majority",
             Self::PlannedStops => "planned-stops",
             Self::StopsWithWrongClock => "stops-with-wrong-clock",
@@ -375,6 +379,7 @@ impl Scene {
             (Self::MissedDeletion, _) => context.a_missed_deletion().await,
             (Self::UnreachableLeader, _) => context.an_unreachable_leader().await,
             (Self::DeafLeader, _) => context.a_deaf_leader().await,
+            (Self::MuteLeader, _) => context.a_mute_leader().await,
             (Self::RemovalWithoutMajority, _) => context.a_removal_without_a_majority().await,
             (Self::PlannedStops, _) => context.planned_stops().await,
             (Self::StopsWithWrongClock, _) => context.stops_with_a_wrong_clock().await,

@@ -51,7 +51,7 @@ pub struct DiskVerdict {
     /// Whether the Region exists twice, as far as the responding node knows: another node was
     /// recovered as a single member, although the responding node belongs to a running majority.
     pub contested: bool,
-    /// Whether the responding node leads, or has heard from a leader lately.
+    /// Whether the responding node leads a majority, or has heard from a leader lately.
     pub has_leader: bool,
     /// The last entry in the responding node's log.
     #[serde(with = "crate::wire")]

@@ -909,6 +909,15 @@ impl LeaseManager {
         (leading.first_applied && !leading.transferring).then_some(leading.id)
     }
 
+    /// Returns whether this node leads, but no majority has acknowledged it for a leader lease.
+    #[must_use]
+    pub fn has_lost_majority(&self, now: Duration) -> bool {
+        let inner = self.inner.lock();
+        inner.leading.as_ref().is_some_and(|leading| {
+            now > self.quorum_ack(&inner, now).max(leading.elected_at) + self.leader_lease()
+        })
+    }
+
     /// Returns the kind of this node's lease: `leader`, `follower` or `none`.
     #[must_use]
     pub fn lease_kind(&self, now: Duration) -> &'static str {

@@ -120,6 +120,8 @@ pub struct Node<E: NodeEnv> {
     disks: Arc<DiskVerifier>,
     /// When this node last heard from a leader, in nanoseconds on its boot clock.
     leader_contact_ns: AtomicU64,
+    /// When this node last saw that it had a working leader. Decides whether it offers its log.
+    had_leader_at: Mutex<Option<Duration>>,
     time: RegionTime,
     incoming: Mutex<Option<snapshots::IncomingSnapshot>>,
     installing: Mutex<Option<snapshots::InstallingSnapshot<E>>>,
@@ -262,6 +264,7 @@ impl<E: NodeEnv> Node<E> {
             progress,
             disks,
             leader_contact_ns: AtomicU64::new(0),
+            had_leader_at: Mutex::default(),
             time: RegionTime::default(),
             incoming: Mutex::new(None),
             installing: Mutex::new(None),

@@ -19,6 +19,10 @@ const STOP_ROUNDS: usize = 2;
 const STOPPED_LEADERS: usize = 5;
 /// What a follower has missed: the number of entries, and the bytes of each.
 const BACKLOG: (u8, u16) = (60, 16_000);
+/// How many changes a leader without connections gets, and how often: for longer than the others may
+/// take to serve.
+const MUTE_CHANGES: u8 = 40;
+const MUTE_CHANGE_INTERVAL: Duration = Duration::from_millis(200);
 
 impl SceneContext {
     /// The followers cannot connect to the leader, which still reaches them. They get no leases
@@ -43,6 +47,34 @@ impl SceneContext {
         sleep(self.rng.between_ms(0, 1500)).await;
         self.restart(restarted).await;
         let fault = || format!("machine {restarted} restarted while the leader heard nobody");
+        must_serve(&self.sim, &[restarted, other], 2, fault).await;
+        Some(())
+    }
+
+    /// The leader can open no connection, but still responds, and goes on getting changes. A
+    /// follower restarts before the election, so it needs the leader's log before it may vote.
+    pub(super) async fn a_mute_leader(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (restarted, other) = self.others(leader)?;
+        let cluster = &self.sim.cluster;
+        let running = cluster.running(leader)?;
+        for follower in [restarted, other] {
+            self.block_connections(leader, follower);
+        }
+        let changes = self.rng.pick(&[0, 1, MUTE_CHANGES]);
+        drop(cluster.world.spawn_in(running.process, async move {
+            for number in 0..changes {
+                // No such key exists, so only the log grows.
+                let (key, description) = (KeyId::from_random([0; 16]), String::new());
+                let command = Command::SetDescription { key, description };
+                let envelope = Envelope::new([number; 16], Timestamp(0), command);
+                let attempt = running.kms.node().propose(envelope, MUTE_CHANGE_INTERVAL);
+                drop(futures_util::future::join(attempt, sleep(MUTE_CHANGE_INTERVAL)).await);
+            }
+        }));
+        sleep(self.rng.between_ms(0, 1000)).await;
+        self.restart(restarted).await;
+        let fault = || format!("machine {restarted} restarted while the leader could not connect");
         must_serve(&self.sim, &[restarted, other], 2, fault).await;
         Some(())
     }

@@ -169,6 +169,8 @@ const FOUND: &[Case] = &[
     staged(Bug::ServesBeforeTime, Scene::LeaderWithoutTime, "AN UNEXPECTED ERROR"),
     staged(Bug::UnreachableLeader, Scene::UnreachableLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
     staged(Bug::DeposedLeaderCounts, Scene::DeafLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
+    staged(Bug::IsolatedLeaderCounts, Scene::MuteLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
+    staged(Bug::LogOfferedOnlyAtStart, Scene::MuteLeader, "A HEALTHY MAJORITY DOES NOT SERVE"),
     staged(Bug::StopsLikeACrash, Scene::PlannedStops, "A PLANNED STOP DISRUPTS SERVICE"),
     staged(Bug::ReleaseBeforeDrain, Scene::PlannedStops, "A PLANNED STOP FAILS CALLS"),
     staged(

@@ -145,4 +145,12 @@ impl<E: NodeEnv> Node<E> {
         self.leases.serving_term().is_some()
             || (!last_contact.is_zero() && self.env.boot_now() < expires)
     }
+
+    /// Like [`Self::has_leader`], unless this node leads and has lost its majority. Such a leader
+    /// may be unable to accept a disk, so no node must wait for it.
+    pub(super) fn has_working_leader(&self) -> bool {
+        self.has_leader()
+            && (!self.leases.has_lost_majority(self.env.boot_now())
+                || on(Bug::IsolatedLeaderCounts))
+    }
 }

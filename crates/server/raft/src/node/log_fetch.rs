@@ -1,8 +1,8 @@
 //! Fetches a longer log from another voter while there is no leader.
 //!
-//! After a start of all nodes, only the longest log can win an election (`disk.rs`). Its node may be
-//! unable to open connections, so the others fetch its entries over theirs. To Raft, these entries
-//! are a delayed append of the leader that wrote the last of them.
+//! A node that has started without a leader elects only the longest log (`disk.rs`). That log's node
+//! may be unable to open connections, so the others fetch its entries over theirs. To Raft, these
+//! entries are a delayed append of the leader that wrote the last of them.
 //! `docs/decisions/0009-detecting-stale-disks.md` says why that is safe.
 
 use keyward_state::RegionVersion;
@@ -22,6 +22,9 @@ impl<E: NodeEnv> Node<E> {
     /// Asks the other voters for longer logs whenever this node has no leader.
     pub(super) async fn fetch_longer_logs(self: Arc<Self>) {
         while !self.is_stopped() && !on(Bug::LogNotFetched) && !on(Bug::ShorterLogElected) {
+            if self.has_working_leader() {
+                *self.had_leader_at.lock() = Some(self.env.boot_now());
+            }
             if self.may_fetch() {
                 for member in self.members() {
                     if member.voter && member.node != self.id() {
@@ -73,14 +76,21 @@ impl<E: NodeEnv> Node<E> {
         }
     }
 
-    /// Handles the request of a node whose log ends at `last_log`. Only a node that has had no
-    /// leader since its start offers entries, so that they delay no election after a leader's crash.
+    /// Handles the request of a node whose log ends at `last_log`.
     pub(super) fn offer_log(&self, after: u64, last_log: Option<LogId>) -> PeerResponse<E> {
-        let never_followed = self.leader_contact_ns.load(Ordering::Relaxed) == 0;
-        let offers = never_followed && !self.has_leader() && self.log.last_id() > last_log;
+        let offers = self.log.last_id() > last_log && self.is_election_overdue();
         match offers.then(|| self.log.entries_after(after, BYTES_MAX)).flatten() {
             Some(rpc) => PeerResponse::Log((), rpc),
             None => PeerResponse::Failed("this node offers no entries".to_owned()),
         }
+    }
+
+    /// Returns whether this node has had no leader since its start, or for longer than an election
+    /// takes. Entries that it offered earlier would delay the election after a leader's crash.
+    fn is_election_overdue(&self) -> bool {
+        let election = 2 * Duration::from_millis(self.config.timers.election_ms_max);
+        let had_leader_at = *self.had_leader_at.lock();
+        let is_over = |at| self.env.boot_now() > at + election && !on(Bug::LogOfferedOnlyAtStart);
+        had_leader_at.is_none_or(is_over) && !self.has_working_leader()
     }
 }

@@ -371,7 +371,7 @@ impl<E: NodeEnv> Node<E> {
             rejection,
             is_lost,
             contested: self.contested.load(Ordering::Relaxed),
-            has_leader: self.has_leader(),
+            has_leader: self.has_working_leader(),
             last_log: self.log.last_id(),
         })
     }
