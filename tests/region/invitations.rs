@@ -12,6 +12,7 @@ use keyward_authority::Authority;
 use keyward_client::Retry;
 use keyward_env::{Env, RealEnv};
 use keyward_model::Timestamp;
+use keyward_model::limits::FORMER_AUTHORITIES_MAX;
 use keyward_proto::v1;
 use prost::Message;
 
@@ -210,6 +211,22 @@ async fn a_machine_that_lost_its_disk_can_join_again() {
     assert!(region.node_dir(3).join("node.key.lost-1").exists());
     region.start_node(3);
     region.wait_serving(3).await;
+}
+
+/// A joining node replays the log, and with it authorities that the Region has dropped since.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_joins_after_more_removals_than_the_region_keeps_authorities() {
+    let region = Region::start(1);
+    region.wait_serving(1).await;
+    for removals in 0..FORMER_AUTHORITIES_MAX + 3 {
+        let token = invite(&region);
+        let (joined, text) = join(&region, &token, 8, None);
+        assert!(joined, "after {removals} removals: {text}");
+        fs::remove_dir_all(region.dir.path().join("new-node")).expect("removed");
+        // This also fetches the current CA file.
+        region.run_ok(&["certificate", "renew", "--force"]);
+        region.run_ok(&["cluster", "remove", &decoded(&token).node_id.to_string()]);
+    }
 }
 
 fn decoded(token: &str) -> v1::InviteResponse {

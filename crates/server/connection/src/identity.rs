@@ -165,9 +165,9 @@ impl Terminator {
             Some(Subject::Invitation(id)) if own == Some(IssuedBy::Latest) => {
                 PeerIdentity::Invitation(id)
             }
-            Some(Subject::JoiningNode(_) | Subject::Invitation(_)) => {
-                unrecognized("the invitation is no longer valid: ask an operator for a new one")
-            }
+            Some(Subject::JoiningNode(_) | Subject::Invitation(_)) => unrecognized(
+                "the invitation has ended, because a node was removed: ask an operator for a new one",
+            ),
             Some(Subject::Region(region, region_id)) => {
                 let is_issuer = |other: &&TrustedRegion| {
                     other.region == region

@@ -71,7 +71,9 @@ impl TlsContext {
         outside: Vec<OutsideVerifier>,
     ) -> Result<Self, TlsError> {
         let from_file = files.authorities()?;
-        let own = trusted.own.clone().unwrap_or(from_file);
+        let (chain, key) = files.chain_and_key()?;
+        let own = trusted.own.clone().filter(|own| !own.precede_joining(&chain));
+        let own = own.unwrap_or(from_file);
         let add = |roots: &mut RootCertStore, authorities: &RegionAuthorities, what| {
             [&authorities.latest].into_iter().chain(&authorities.former).try_for_each(|der| {
                 roots.add(CertificateDer::from(der.clone())).map_err(|e| tls_error(what)(&e))
@@ -98,7 +100,6 @@ impl TlsContext {
                 .build()
                 .map_err(|e| tls_error("the trusted authorities")(&e))?;
         let verifier = Arc::new(CertificateVerifier { clock: Arc::clone(clock), inner: verifier });
-        let (chain, key) = files.chain_and_key()?;
         let connector = connector(own_roots, chain.clone(), key.clone_key(), clock)?;
         let time_provider: Arc<dyn TimeProvider> = Arc::<HandshakeClock>::clone(clock);
         let builder = ServerConfig::builder_with_details(provider, time_provider)

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use keyward_authority::fingerprint;
+use keyward_authority::{Subject, fingerprint, subject_of};
 use keyward_model::{Region, Timestamp};
 use keyward_state::{Fingerprint, State};
 use rustls::RootCertStore;
@@ -79,6 +79,17 @@ fn is_signed_by(authority: &[u8], certificate: &X509Certificate<'_>) -> bool {
 }
 
 impl RegionAuthorities {
+    /// Returns whether `chain` is that of a joining node, and these authorities are older than its
+    /// issuer. The node's state passes through such authorities while it catches up. Removed nodes
+    /// know their keys, and the members' chains may no longer lead to them.
+    pub(super) fn precede_joining(&self, chain: &[CertificateDer<'_>]) -> bool {
+        let leaf = chain.first().and_then(|leaf| X509Certificate::from_der(leaf).ok());
+        leaf.is_some_and(|(_, leaf)| {
+            matches!(subject_of(&leaf), Some(Subject::JoiningNode(_)))
+                && self.issuer_of(&leaf, &[]).is_none()
+        })
+    }
+
     /// Returns which of the authorities issued the certificate. `intermediates` are the other
     /// certificates that the peer sent.
     pub(super) fn issuer_of(

@@ -320,6 +320,9 @@ impl RequestRouter {
             // `routes_for` has checked these. The node of a new Region has no principals yet.
             (Access::Nobody | Access::Node | Access::LinkedRegion | Access::FirstOperator, _)
             | (Access::Invitation, PeerIdentity::Invitation(_)) => Ok(()),
+            (Access::Invitation, PeerIdentity::Unrecognized(why)) => {
+                Err(KmsError::new(ErrorCode::AccessDeniedException, why.clone()))
+            }
             (Access::Invitation, _) => Err(not_invited()),
             _ => self.services.key_service.kms.check_caller(principal(peer)?),
         }
