@@ -291,7 +291,8 @@ impl From<DetailedError> for Failure {
             ),
             Some("InvalidCiphertextException") => Some(
                 "pass the encryption context that the data was encrypted with (--context). If it \
-                 is right, the ciphertext is damaged or belongs to another Region",
+                 is right, the ciphertext is damaged, belongs to another Region, or needs rotated \
+                 material that this replica lacks (`keyward key replication KEY` in the primary Region)",
             ),
             Some("KMSInvalidSignatureException" | "KMSInvalidMacException") => Some(
                 "do not trust the message: it was changed, or another key or algorithm was used",
