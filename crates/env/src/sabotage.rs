@@ -127,6 +127,8 @@ bugs! {
     LogOfferedOnlyAtStart "log-offered-only-at-start"
     /// A node whose invitation ends while it is added becomes a member that never gets to vote.
     EndedInvitationAdmits "ended-invitation-admits"
+    /// The leader keeps waiting for a learner to catch up, although that node has been removed.
+    WaitsForRemovedLearner "waits-for-removed-learner"
     /// The voters change although no majority of the new voters responds.
     MajorityNotChecked "majority-not-checked"
     /// A node that shuts down releases neither leadership nor its lease.
@@ -186,6 +188,8 @@ bugs! {
     SmallQuotaInAdvance "small-quota-in-advance"
     /// A node throttles as soon as its own share is exhausted, although other nodes hold tokens.
     ThrottlesWithoutAsking "throttles-without-asking"
+    /// A call that needs tokens is throttled if the leader dies, instead of waiting for the next one.
+    DeadLeaderThrottles "dead-leader-throttles"
     /// After a second election, the leader grants no share while the first leader's lease could last.
     FormerLeaderNotAsked "former-leader-not-asked"
     /// A leader that does not know Region time yet begins a quota's window by its own clock.

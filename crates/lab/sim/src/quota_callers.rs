@@ -228,12 +228,16 @@ impl QuotaCallers {
 
     /// Makes one call on the given node, in a task of its own.
     fn call(self: &Arc<Self>, kind: QuotaKind, index: usize) {
+        self.call_within(kind, index, CALL_TIMEOUT);
+    }
+
+    fn call_within(self: &Arc<Self>, kind: QuotaKind, index: usize, timeout: Duration) {
         let Some(running) = self.sim.cluster.running(index) else { return };
         let this = Arc::clone(self);
         drop(self.sim.cluster.world.spawn_in(running.process, async move {
             let began = this.sim.cluster.world.now();
             let caller = this.connection(kind, running.process);
-            let call = Call::new(caller, this.request(kind), CALL_TIMEOUT);
+            let call = Call::new(caller, this.request(kind), timeout);
             let callers = Arc::clone(&this);
             let note = move |result| {
                 callers.note(kind, &result, (began, callers.sim.cluster.world.now()));
@@ -415,6 +419,25 @@ impl QuotaCallers {
                     kind.name()
                 ));
             }
+        }
+    }
+
+    /// Makes half as many calls as the quota per minute allows, on each of the nodes in turn. They can
+    /// wait for an election, and none may be throttled.
+    pub(crate) async fn must_get_minute(self: &Arc<Self>, nodes: &[usize]) {
+        let kind = QuotaKind::Minute;
+        let rejected = || self.sim.invariants.meters().meters[kind as usize].rejected();
+        let limit = self.sim.invariants.meters().meters[kind as usize].limit();
+        let before = rejected();
+        for (_, node) in (0..limit.limit / 2).zip(nodes.iter().cycle()) {
+            self.call_within(kind, *node, TIMEOUT);
+            sleep(Duration::from_millis(70)).await;
+        }
+        sleep(TIMEOUT).await;
+        let throttled = rejected() - before;
+        if throttled > 0 {
+            let what = format!("THROTTLED BELOW THE QUOTA: {throttled} calls of {}", kind.name());
+            self.sim.model.lock().add_violation(what);
         }
     }
 

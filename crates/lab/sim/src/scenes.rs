@@ -96,6 +96,8 @@ pub enum Scene {
     BusyNodes,
     /// The leader dies under a quota, and its successor has to be elected twice.
     SecondElection,
+    /// The leader dies while calls need tokens of a quota per minute.
+    MinuteWithoutLeader,
     /// A quota per minute is used up. Then a leader with a wrong clock, which does not know Region
     /// time yet, is asked for tokens.
     WindowWithoutTime,
@@ -121,6 +123,8 @@ pub enum Scene {
     LeaderWithoutTime,
     /// A leader adds a learner, and only that learner receives the entry.
     UncommittedLearner,
+    /// A learner is removed before it has caught up.
+    RemovedLearner,
     /// A node is isolated while it has a lease, and is removed at once.
     IsolatedRemoval,
     /// A leader loses power when only its followers have synced a forwarded change.
@@ -164,7 +168,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 58] = [
+    pub const ALL: [Self; 60] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -184,6 +188,7 @@ impl Scene {
         Self::BelowQuota,
         Self::BusyNodes,
         Self::SecondElection,
+        Self::MinuteWithoutLeader,
         Self::WindowWithoutTime,
         Self::LateGrant,
         Self::HeldCall,
@@ -195,6 +200,7 @@ impl Scene {
         Self::LateTransferVote,
         Self::LeaderWithoutTime,
         Self::UncommittedLearner,
+        Self::RemovedLearner,
         Self::IsolatedRemoval,
         Self::UnsyncedLeader,
         Self::MissedDeletion,
@@ -248,6 +254,7 @@ impl Scene {
             Self::BelowQuota => "below-quota",
             Self::BusyNodes => "busy-nodes",
             Self::SecondElection => "second-election",
+            Self::MinuteWithoutLeader => "minute-without-leader",
             Self::WindowWithoutTime => "window-without-time",
             Self::LateGrant => "late-grant",
             Self::HeldCall => "held-call",
@@ -259,6 +266,7 @@ impl Scene {
             Self::LateTransferVote => "late-transfer-vote",
             Self::LeaderWithoutTime => "leader-without-time",
             Self::UncommittedLearner => "uncommitted-learner",
+            Self::RemovedLearner => "removed-learner",
             Self::IsolatedRemoval => "isolated-removal",
             Self::UnsyncedLeader => "unsynced-leader",
             Self::MissedDeletion => "missed-deletion",
@@ -312,13 +320,14 @@ impl Scene {
             Self::HalfRemoved
             | Self::UncommittedRemoval
             | Self::UncommittedLearner
+            | Self::RemovedLearner
             | Self::EndedInvitation
             | Self::MissedDeletion => 4,
             _ => 3,
         };
         let plan = Plan::calm(seed, machines);
         match self {
-            Self::UnreachableHolder | Self::WindowWithoutTime => {
+            Self::UnreachableHolder | Self::WindowWithoutTime | Self::MinuteWithoutLeader => {
                 Plan { quota_settings: Some(QuotaSettings::for_scene()), ..plan }
             }
             Self::BelowQuota | Self::SecondElection | Self::LapsedShare => {
@@ -374,6 +383,7 @@ impl Scene {
             (Self::LateTransferVote, _) => context.a_late_transfer_vote().await,
             (Self::LeaderWithoutTime, _) => context.a_leader_without_time().await,
             (Self::UncommittedLearner, _) => context.an_uncommitted_learner().await,
+            (Self::RemovedLearner, _) => context.a_removed_learner().await,
             (Self::IsolatedRemoval, _) => context.an_isolated_removal().await,
             (Self::UnsyncedLeader, _) => context.an_unsynced_leader().await,
             (Self::MissedDeletion, _) => context.a_missed_deletion().await,
@@ -403,6 +413,9 @@ impl Scene {
             (Self::SecondElection, Some(quota_callers)) => {
                 context.a_second_election(quota_callers).await
             }
+            (Self::MinuteWithoutLeader, Some(quota_callers)) => {
+                context.a_minute_without_leader(quota_callers).await
+            }
             (Self::WindowWithoutTime, Some(quota_callers)) => {
                 context.a_window_without_time(quota_callers).await
             }
@@ -412,7 +425,8 @@ impl Scene {
                 | Self::LapsedShare
                 | Self::BelowQuota
                 | Self::BusyNodes
-                | Self::SecondElection,
+                | Self::SecondElection
+                | Self::MinuteWithoutLeader,
                 None,
             )
             | (Self::Regions(_), _) => None,

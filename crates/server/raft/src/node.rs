@@ -705,6 +705,14 @@ impl<E: NodeEnv> Node<E> {
         self.leader().map(|(leader, _)| leader)
     }
 
+    /// Returns the leader's id, unless this node has missed two of its heartbeats.
+    #[must_use]
+    pub fn heard_leader(&self) -> Option<NodeId> {
+        let last_contact = Duration::from_nanos(self.leader_contact_ns.load(Ordering::Relaxed));
+        let silent_from = last_contact + 2 * Duration::from_millis(self.config.timers.heartbeat_ms);
+        self.leader_id().filter(|leader| *leader == self.id() || self.env.boot_now() < silent_from)
+    }
+
     // --- Status and shutdown.
 
     /// Returns the index of the last committed entry, and that of the last one in this node's log.

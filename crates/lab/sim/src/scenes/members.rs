@@ -25,6 +25,8 @@ const REPEATED_AFTER: Duration = Duration::from_millis(100);
 const ANNOUNCED_AFTER: Duration = Duration::from_secs(1);
 /// In this time, a request reaches the leader's log.
 const LOGGED_AFTER: Duration = Duration::from_millis(150);
+/// How soon a joining machine must know of its removal.
+const TOLD_WITHIN: Duration = Duration::from_secs(1);
 /// How long the others need to elect a new leader.
 const ELECTION_TIME: Duration = Duration::from_millis(1500);
 
@@ -231,6 +233,28 @@ impl SceneContext {
         self.create_key_through(leader).await?;
         self.sim.cluster.mark_removed(removed);
         sleep(AFTERMATH).await;
+        Some(())
+    }
+
+    /// A learner gets no entries, and is removed. Its machine must learn at once that it cannot join.
+    pub(super) async fn a_removed_learner(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let cluster = &self.sim.cluster;
+        let learner = cluster.next_spare()?;
+        let invitation = Operator::of(&self.sim, learner).invite_machine().await?;
+        let (sim, node) = (std::sync::Arc::clone(&self.sim), cluster.id(learner));
+        cluster.network.block_entries(node);
+        let joins = cluster.world.spawn_in(HARNESS, async move {
+            Operator::of(&sim, learner).become_voter(invitation).await
+        });
+        self.until(|_| cluster.running(leader)?.kms.node().has_member(node).then_some(())).await?;
+        sleep(LOGGED_AFTER).await;
+        self.remove(leader, node)?.await.ok()?.then_some(())?;
+        if !matches!(crate::timeout(TOLD_WITHIN, joins).await, Some(Ok(false))) {
+            let what = format!("A MEMBERSHIP CHANGE HANGS: node {node} waits after its removal");
+            self.sim.model.lock().add_violation(what);
+        }
+        cluster.mark_removed(learner);
         Some(())
     }
 

@@ -106,6 +106,22 @@ impl SceneContext {
         Some(())
     }
 
+    /// The leader dies while the others need its tokens of a quota per minute.
+    pub(super) async fn a_minute_without_leader(
+        &mut self,
+        quota_callers: &Arc<QuotaCallers>,
+    ) -> Option<()> {
+        let leader = self.leader().await?;
+        // After this, the leader grants tokens.
+        sleep(LEASE_TIME).await;
+        if self.rng.permille(500) {
+            self.isolate(leader);
+        }
+        self.sim.cluster.kill(leader, CrashKind::Kill);
+        quota_callers.must_get_minute(&self.sim.cluster.others(leader)).await;
+        Some(())
+    }
+
     /// The leader dies, and its successor loses the other node for a moment. The leader after that
     /// cannot tell from the log that the first one holds no lease. Callers must still get their
     /// quota at once.

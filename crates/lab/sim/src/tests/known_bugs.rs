@@ -198,6 +198,8 @@ const FOUND: &[Case] = &[
     staged(Bug::EndedInvitationAdmits, Scene::EndedInvitation, "A MEMBERSHIP CHANGE HANGS"),
     staged(Bug::UnverifiedDiskCounts, Scene::StaleDisk, "A STALE DISK IS ACCEPTED"),
     staged(Bug::SharesRaisedFirst, Scene::UnreachableHolder, "MORE THAN THE QUOTA"),
+    staged(Bug::WaitsForRemovedLearner, Scene::RemovedLearner, "A MEMBERSHIP CHANGE HANGS"),
+    staged(Bug::DeadLeaderThrottles, Scene::MinuteWithoutLeader, "THROTTLED BELOW THE QUOTA"),
     staged(Bug::WindowByOwnClock, Scene::WindowWithoutTime, "MORE THAN THE QUOTA"),
     staged(Bug::FormerLeaderNotAsked, Scene::SecondElection, "LESS THAN THE QUOTA"),
     staged(Bug::LapsedTokensReturned, Scene::LapsedShare, "MORE THAN THE QUOTA"),

@@ -181,6 +181,13 @@ impl<E: NodeEnv> Cluster<E> {
         loop {
             let member = keyward_raft::Member { node, address: address.to_owned(), voter: false };
             let status = self.host.node.status_of(&member, STATUS_TIMEOUT).await;
+            let is_removed = self.host.node.state().roots_of(node).next().is_none();
+            if is_removed && !on(Bug::WaitsForRemovedLearner) {
+                return Err(invalid_state(format!(
+                    "node {node} was removed while it caught up: join under a new id (`keyward \
+                     cluster invite`)"
+                )));
+            }
             let caught_up = status.is_some_and(|status| status.applied >= target);
             if caught_up && self.host.node.state().domain_keys_without(&root).is_empty() {
                 break;

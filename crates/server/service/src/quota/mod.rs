@@ -27,6 +27,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use keyward_api::Operation;
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{AccountId, CustomKeyStoreId, KmsError};
 use keyward_quota::{BucketId, Holder, Pool};
 use keyward_raft::LeaderId;
@@ -44,8 +45,9 @@ use allocator::QuotaAllocator;
 
 /// How long a call waits for the leader's response. The call is throttled only after that.
 const COLD_TIMEOUT: Duration = Duration::from_millis(250);
-/// Replaces `COLD_TIMEOUT` while no leader is known. An election takes about a second.
-const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(1500);
+/// Replaces `COLD_TIMEOUT` if the leader was silent or new during the call. An election takes about a
+/// second. Then a request to the former leader may have to time out, and the new one asks for all shares.
+const LEADERLESS_TIMEOUT: Duration = Duration::from_millis(2500);
 /// Replaces `COLD_TIMEOUT` while a new leader waits for the lease of a node that it cannot reach.
 const POSTPONED_TIMEOUT: Duration = Duration::from_secs(4);
 /// Once the node has its share, such a call waits at most this long for the first token.
@@ -71,6 +73,8 @@ struct NodeBuckets {
     request_in_flight: AtomicBool,
     /// The number of the acknowledged leader's latest response that this node has applied.
     last_response: AtomicU64,
+    /// The node that has sent the latest grants.
+    granted_by: AtomicU64,
     /// Notifies when a request to the leader has ended.
     request_ended: Notify,
     allocator: QuotaAllocator,
@@ -210,7 +214,7 @@ impl<E: NodeEnv> Quotas<E> {
     ) -> Result<(), KmsError> {
         let env = self.host.env();
         let (mut bucket, mut exhausted) = first;
-        let mut cold = false;
+        let (mut cold, mut was_leaderless) = (false, false);
         loop {
             // Count the waiting call before the request is sent, because the node requests prepaid
             // tokens only if a call waits for them.
@@ -221,10 +225,11 @@ impl<E: NodeEnv> Quotas<E> {
             }
             cold |= exhausted.cold;
             let throttled = if exhausted.cold {
-                let timeout = match self.host.node.leader_id() {
+                was_leaderless |= !self.has_proven_leader() && !on(Bug::DeadLeaderThrottles);
+                let timeout = match was_leaderless {
                     _ if bucket.shortage.is_postponed(env.boot_now()) => POSTPONED_TIMEOUT,
-                    Some(_) => COLD_TIMEOUT,
-                    None => LEADERLESS_TIMEOUT,
+                    true => LEADERLESS_TIMEOUT,
+                    false => COLD_TIMEOUT,
                 };
                 env.boot_now() >= deadline.min(started + timeout)
             } else {
@@ -240,6 +245,11 @@ impl<E: NodeEnv> Quotas<E> {
                 Err(next) => (bucket, exhausted) = next,
             }
         }
+    }
+
+    /// Returns whether this node hears a leader that has granted one of its requests.
+    fn has_proven_leader(&self) -> bool {
+        self.host.node.heard_leader() == Some(self.local.granted_by.load(Ordering::Relaxed))
     }
 
     /// Returns the buckets that an operation of the plan's caller counts against.

@@ -237,6 +237,7 @@ impl<E: NodeEnv> Quotas<E> {
             }
         }
         self.local.last_response.store(number, Ordering::SeqCst);
+        self.local.granted_by.store(leader.node_id, Ordering::Relaxed);
         Ok(unchanged && !changed)
     }
 
