@@ -18,7 +18,7 @@ use prost::Message;
 
 use crate::bounds::{either, scenarios};
 use crate::clocks::{faketime_environment, has_faketime};
-use crate::support::{KEYWARD, PATIENCE, Region, code, wait_until};
+use crate::support::{KEYWARD, PATIENCE, Region, code, create_key, wait_until};
 
 /// Runs `cluster join` on a new machine, whose files are all below one directory. The new node uses
 /// the port of node number `node`. Returns whether the command succeeded, and its error output.
@@ -218,6 +218,11 @@ async fn a_machine_that_lost_its_disk_can_join_again() {
 async fn a_node_joins_after_more_removals_than_the_region_keeps_authorities() {
     let region = Region::start(1);
     region.wait_serving(1).await;
+    // With these, the replay stays at the first authority for several messages.
+    let client = region.client(&[1]);
+    for _ in 0..1000 {
+        create_key(&client).await.expect("a key");
+    }
     for removals in 0..FORMER_AUTHORITIES_MAX + 3 {
         let token = invite(&region);
         let (joined, text) = join(&region, &token, 8, None);

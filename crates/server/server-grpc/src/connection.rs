@@ -100,8 +100,15 @@ impl Services {
 
 /// Returns whether the authority behind a node's certificate was replaced since the connection
 /// began.
-pub(crate) fn is_outdated(state: &keyward_state::State, peer: &PeerInfo) -> bool {
+pub(crate) fn is_outdated(own: &Node<RealEnv>, peer: &PeerInfo) -> bool {
+    let state = own.state();
     let latest = match &peer.identity {
+        // This node is still catching up, so its state may not have reached that authority yet.
+        PeerIdentity::Node(_) if !state.has_admitted(own.id()) => {
+            let mut former =
+                state.former_authorities().get(&state.region_id()).into_iter().flatten();
+            return former.any(|former| former.certificate == *peer.authority);
+        }
         PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) => {
             state.region.as_ref().map(|facts| &facts.ca_certificate)
         }
@@ -257,7 +264,7 @@ impl RequestRouter {
     /// Calls another service than the key service.
     fn call_other(&self, mut request: Request<Incoming>) -> Result<ResponseFuture, KmsError> {
         let (connection, services) = (&self.connection, &self.services);
-        if is_outdated(&services.key_service.kms.node().state(), &connection.peer) {
+        if is_outdated(services.key_service.kms.node(), &connection.peer) {
             // The node connects again, with a certificate of the new authority.
             connection.finish.notify_one();
             let why = "the Region's authority was replaced: connect again";

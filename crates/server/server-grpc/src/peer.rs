@@ -57,7 +57,7 @@ impl PeerService for PeerServiceHandler {
         let is_unregistered =
             request.peer().is_some_and(|peer| peer.is_unregistered_node(&self.node));
         // A new authority ends the check above, and the body may have come long after the headers.
-        if request.peer().is_some_and(|peer| is_outdated(&self.node.state(), peer)) {
+        if request.peer().is_some_and(|peer| is_outdated(&self.node, peer)) {
             return Err(Status::unavailable("the Region's authority was replaced: connect again"));
         }
         let body = request.into_inner().body;
