@@ -215,9 +215,12 @@ impl<E: NodeEnv> Cluster<E> {
         match self.host.run_on_leader(command, deadline).await {
             Ok(_) => Ok(node),
             // A node is also removed if an upgrade is finalized while it joins with an old binary.
-            Err(error) if self.host.node.state().was_removed(node) => {
-                Err(error.because(Reason::InvitationEnded))
-            }
+            // The code tells the machine not to try again.
+            Err(_) if self.host.node.state().was_removed(node) => Err(KmsError::new(
+                ErrorCode::AccessDeniedException,
+                format!("this invitation has ended, because node {node} was removed"),
+            )
+            .because(Reason::InvitationEnded)),
             Err(error) => Err(error),
         }
     }

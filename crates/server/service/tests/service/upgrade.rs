@@ -136,12 +136,16 @@ async fn an_invitation_ends_if_its_node_is_removed_while_it_joins() {
     let node = joined.await.unwrap().node;
     let enter = async || {
         let entered = kms.operate("Enter", &invitation, TIMEOUT, |call| kms.cluster.enter(call));
-        entered.await.unwrap_err().reason()
+        entered.await.unwrap_err()
     };
 
-    assert_ne!(enter().await, Reason::InvitationEnded, "the node only does not run");
+    assert_ne!(enter().await.reason(), Reason::InvitationEnded, "the node only does not run");
     LocalRegion::change(&*kms.links, Command::RemoveNodeRoots { node }).await.unwrap();
-    assert_eq!(enter().await, Reason::InvitationEnded);
+    let error = enter().await;
+    assert_eq!(
+        (error.code, error.reason()),
+        (ErrorCode::AccessDeniedException, Reason::InvitationEnded)
+    );
 }
 
 #[tokio::test]
