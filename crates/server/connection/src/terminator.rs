@@ -3,6 +3,7 @@
 use std::io;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::time::Duration;
 
 use arc_swap::{ArcSwap, ArcSwapOption};
 use keyward_env::{Env, LogLimit, RealEnv};
@@ -18,7 +19,7 @@ use tokio_rustls::{TlsAcceptor, TlsConnector};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::PeerIdentity;
-use super::connector::{connect, connector};
+use super::connector::{connect_nearby, connector};
 use super::files::{TlsError, TlsFiles, tls_error};
 use super::trust::{OutsideVerifier, RegionAuthorities, TrustedAuthorities};
 use super::verifier::{CertificateVerifier, HandshakeClock};
@@ -256,15 +257,16 @@ impl Terminator {
     }
 
     /// Connects to a node of the Region, whose certificate must name `node`. The host name is not
-    /// enough, since nodes share names.
+    /// enough, since nodes share names. The node must begin to answer within `answer_timeout`.
     pub async fn connect(
         &self,
         node: NodeId,
         host: &str,
         port: u16,
+        answer_timeout: Duration,
     ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
         let connector = self.context.load().connector.clone();
-        let stream = connect(&connector, host, port).await?;
+        let stream = connect_nearby(&connector, host, port, answer_timeout).await?;
         let chain = stream.get_ref().1.peer_certificates().and_then(<[_]>::split_first);
         let identity = chain.map(|(leaf, intermediates)| self.identify(leaf, intermediates));
         match identity {

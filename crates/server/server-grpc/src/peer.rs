@@ -25,8 +25,10 @@ use keyward_connection::{PeerIdentity, Terminator};
 
 /// The largest message. One append may carry hundreds of commands with long descriptions.
 pub(crate) const PEER_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The nodes of a Region are close to each other, so this is short.
-const CONNECT_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for a peer to begin its handshake. It is short, because a Region's nodes are close.
+const ANSWER_TIMEOUT: Duration = Duration::from_millis(500);
+/// The time for a whole handshake. After a removal, all nodes send their long chains at once.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// The request header with the id of the node that a message is for.
 const TARGET: &str = "keyward-target";
 
@@ -128,7 +130,7 @@ impl GrpcTransport {
                 let (Some(host), Some(port)) = (host, port) else {
                     return Err(io::Error::other(format!("{uri} has no host or no port")));
                 };
-                tls.connect(target, host, port).await.map(TokioIo::new)
+                tls.connect(target, host, port, ANSWER_TIMEOUT).await.map(TokioIo::new)
             }
         });
         // The URI says http because `connect` does TLS itself.
