@@ -320,11 +320,11 @@ def test_prometheus_has_three_targets_and_no_false_alert(site, printed):
     assert {rule["health"] for rule in rules()} == {"ok"}
 
     def has_only_true_alerts():
-        # The machines are on this host's disk, which may really be low.
+        # The machines are on this host's disk, which may really be low. Reserved blocks are no part of its size.
         disk = shutil.disk_usage(site.machines[FIRST].root)
         alerts = {alert["labels"]["alertname"] for alert in site.prometheus("alerts")["alerts"]}
         print("alerts:", alerts)
-        return alerts == ({"KeywardDiskLow"} if disk.free < disk.total / 10 else set())
+        return alerts == ({"KeywardDiskLow"} if disk.free < (disk.used + disk.free) / 10 else set())
 
     # An evaluation before the first scrape leaves pending alerts, until the next one.
     wait_until(has_only_true_alerts)
