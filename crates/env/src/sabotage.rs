@@ -146,6 +146,8 @@ bugs! {
     ShorterLogElected "shorter-log-elected"
     /// A leader transfers leadership to a node whose wall clock is wrong.
     TransferToWrongClock "transfer-to-wrong-clock"
+    /// A leader with a wrong clock keeps transferring leadership to a voter that does not respond.
+    ClockTransferToSilent "clock-transfer-to-silent"
     /// A leader takes its wall clock for wrong although no majority of the clocks agrees.
     ClockJudgedByMinority "clock-judged-by-minority"
     /// A leader that shuts down does not wait for a leadership transfer that has begun already.

@@ -143,6 +143,8 @@ pub enum Scene {
     PlannedStops,
     /// Nodes receive a stop signal while one wall clock is wrong.
     StopsWithWrongClock,
+    /// The leader's wall clock is wrong, and its first choice of a successor accepts no connection.
+    SilentSuccessor,
     /// A leader receives a stop signal during a leadership transfer that does not succeed at once.
     StopDuringTransfer,
     /// All machines lose power, and the node with the longest log can open no connection.
@@ -168,7 +170,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 60] = [
+    pub const ALL: [Self; 61] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,
@@ -210,6 +212,7 @@ impl Scene {
         Self::RemovalWithoutMajority,
         Self::PlannedStops,
         Self::StopsWithWrongClock,
+        Self::SilentSuccessor,
         Self::StopDuringTransfer,
         Self::LongestLog,
         Self::LongestLogBeforeUpgrade,
@@ -276,6 +279,7 @@ impl Scene {
             Self::RemovalWithoutMajority => "removal-without-majority",
             Self::PlannedStops => "planned-stops",
             Self::StopsWithWrongClock => "stops-with-wrong-clock",
+            Self::SilentSuccessor => "silent-successor",
             Self::StopDuringTransfer => "stop-during-transfer",
             Self::LongestLog => "longest-log",
             Self::LongestLogBeforeUpgrade => "longest-log-before-upgrade",
@@ -393,6 +397,7 @@ impl Scene {
             (Self::RemovalWithoutMajority, _) => context.a_removal_without_a_majority().await,
             (Self::PlannedStops, _) => context.planned_stops().await,
             (Self::StopsWithWrongClock, _) => context.stops_with_a_wrong_clock().await,
+            (Self::SilentSuccessor, _) => context.a_silent_successor().await,
             (Self::StopDuringTransfer, _) => context.a_stop_during_a_transfer().await,
             (Self::LongestLog | Self::LongestLogBeforeUpgrade, _) => context.a_longest_log().await,
             (Self::RetriedChanges, _) => context.retried_changes().await,

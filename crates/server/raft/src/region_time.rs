@@ -281,13 +281,15 @@ impl RegionTime {
         if agree { right } else { BTreeSet::new() }
     }
 
-    /// Returns a voter with a right clock, if this leader's own clock is wrong.
-    pub(crate) fn better_clock(&self, clocks: &LeaderClocks) -> Option<NodeId> {
+    /// Returns a voter with a right clock, if this leader's own clock is wrong. A `silent` voter may
+    /// still report its clock, but each transfer to it would only interrupt the leader's lease.
+    pub(crate) fn better_clock(&self, clocks: &LeaderClocks, silent: &[NodeId]) -> Option<NodeId> {
         let right = self.right_clocks(clocks);
         if right.contains(&clocks.me) {
             return None;
         }
-        clocks.voters.first()?.intersection(&right).next().copied()
+        let responds = |node: &&NodeId| !silent.contains(node) || on(Bug::ClockTransferToSilent);
+        clocks.voters.first()?.intersection(&right).find(responds).copied()
     }
 }
 
@@ -435,9 +437,11 @@ mod tests {
         let time = RegionTime::default();
         record(&time, 1, 2, 0, 0);
         record(&time, 1, 3, 5, 0);
-        assert_eq!(time.better_clock(&clocks(1, 20, 0)), None);
-        assert_eq!(time.better_clock(&clocks(1, YEAR, 0)), Some(2));
-        assert_eq!(time.better_clock(&clocks(1, -YEAR, 0)), Some(2));
+        assert_eq!(time.better_clock(&clocks(1, 20, 0), &[]), None);
+        assert_eq!(time.better_clock(&clocks(1, YEAR, 0), &[]), Some(2));
+        assert_eq!(time.better_clock(&clocks(1, -YEAR, 0), &[]), Some(2));
+        assert_eq!(time.better_clock(&clocks(1, YEAR, 0), &[2]), Some(3));
+        assert_eq!(time.better_clock(&clocks(1, YEAR, 0), &[2, 3]), None);
         assert_eq!(time.offsets(&clocks(1, YEAR, 0)).get(&1), Some(&(YEAR - 5)));
     }
 
@@ -445,7 +449,7 @@ mod tests {
     fn leader_keeps_leadership_while_two_clocks_disagree() {
         let time = RegionTime::default();
         record(&time, 1, 2, -YEAR, 0);
-        assert_eq!(time.better_clock(&clocks(1, 0, 0)), None);
+        assert_eq!(time.better_clock(&clocks(1, 0, 0), &[]), None);
         record(&time, 1, 3, 5, 0);
         assert_eq!(time.right_clocks(&clocks(1, 0, 0)), BTreeSet::from([1, 3]));
     }

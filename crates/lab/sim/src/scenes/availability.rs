@@ -3,6 +3,7 @@
 
 use std::time::Duration;
 
+use keyward_model::limits::CLOCK_OFFSET_MAX_MS;
 use keyward_model::{KeyId, Timestamp};
 use keyward_state::{Command, Envelope};
 
@@ -149,6 +150,23 @@ impl SceneContext {
             let leader = self.until(|sim| sim.cluster.leader()).await?;
             stop_node(&self.sim, leader, &mut self.rng, async {}).await;
         }
+        Some(())
+    }
+
+    /// The leader's wall clock is wrong. The first voter with a right clock still reports that clock,
+    /// but accepts no connection. So the leader must choose the other one.
+    pub(super) async fn a_silent_successor(&mut self) -> Option<()> {
+        let leader = self.leader().await?;
+        let (one, another) = self.others(leader)?;
+        let (silent, healthy) = (one.min(another), one.max(another));
+        for node in [leader, healthy] {
+            self.block_connections(node, silent);
+        }
+        sleep(KNOWN_SILENT_AFTER).await;
+        let wrong = Vec::from_iter(OFFSETS_MS.iter().filter(|ms| ms.abs() > CLOCK_OFFSET_MAX_MS));
+        self.sim.cluster.wall_clocks.set_offset(leader, *self.rng.pick(&wrong));
+        let fault = || format!("the leader's clock went wrong while machine {silent} was silent");
+        must_serve(&self.sim, &[leader, healthy], 2, fault).await;
         Some(())
     }
 

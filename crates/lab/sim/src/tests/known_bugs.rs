@@ -182,6 +182,7 @@ const FOUND: &[Case] = &[
     staged(Bug::ShorterLogElected, Scene::OnlyCopy, "STALE"),
     staged(Bug::TransferToWrongClock, Scene::StopsWithWrongClock, "A PLANNED STOP DISRUPTS"),
     staged(Bug::ClockJudgedByMinority, Scene::StopsWithWrongClock, "A PLANNED STOP DISRUPTS"),
+    staged(Bug::ClockTransferToSilent, Scene::SilentSuccessor, "A HEALTHY MAJORITY DOES NOT SERVE"),
     staged(Bug::StopIgnoresTransfer, Scene::StopDuringTransfer, "A PLANNED STOP DISRUPTS"),
     staged(Bug::LeaseFromResponse, Scene::LateGrant, "STALE"),
     staged(Bug::NoLeaseRecheck, Scene::HeldCall, "A HELD CALL OUTLIVES ITS LEASE"),

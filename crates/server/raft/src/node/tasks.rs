@@ -90,7 +90,8 @@ impl<E: NodeEnv> Node<E> {
     /// the median.
     fn transfer_if_clock_is_wrong(self: &Arc<Self>) {
         let Some(clocks) = self.leader_clocks() else { return };
-        let Some(better) = self.time.better_clock(&clocks) else { return };
+        let Some((_, silent)) = self.leases.silent_voters(self.env.boot_now()) else { return };
+        let Some(better) = self.time.better_clock(&clocks, &silent) else { return };
         if self.leases.serving_term().is_none() {
             return;
         }
