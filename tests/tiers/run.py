@@ -31,6 +31,8 @@ SIMULATOR = "package(keyward-sim)"
 SIMULATOR_ID = "keyward-sim::bin/keyward-sim"
 # Hardly waits and needs no quorum, so it also runs beside the others.
 STORED_DATA = "tests/upgrade/test_stored_data.py"
+# Allows no call to fail, and its nodes lose their leases on an overloaded machine. So it runs alone.
+ROLLING = "tests/upgrade/test_rolling.py"
 
 # The name of a runner, its exit status, and its JUnit report.
 Outcome = tuple[str, int, pathlib.Path]
@@ -175,12 +177,13 @@ class Run:
             paths = [f"tests/{path}" for path in QUICK_PYTHON]
             return [self.rust("all()", self.name), self.python("python", paths, self.tier.workers)]
         costs = self.rust(COSTS, "costs")
+        rolling = self.python("rolling", [ROLLING], 1)
         with ThreadPoolExecutor(2) as pool:
             simulator = pool.submit(self.simulator)
             stored = pool.submit(self.python, "stored-data", [STORED_DATA], 2, ("nice", "-n", "5"))
             rust = self.rust(f"not ({COSTS} | {SIMULATOR})", "long")
-            python = self.python("python", ["tests", f"--ignore={STORED_DATA}"], self.tier.workers)
-            return [costs, rust, python, stored.result(), simulator.result()]
+            python = self.python("python", ["tests", f"--ignore={STORED_DATA}", f"--ignore={ROLLING}"], self.tier.workers)
+            return [costs, rolling, rust, python, stored.result(), simulator.result()]
 
     def finish(self) -> Results:
         if subprocess.run([*nextest("run", self.name), *self.build, "--no-run"], check=False, cwd=ROOT).returncode:

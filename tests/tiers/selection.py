@@ -1,5 +1,7 @@
 """Which tests are in which tier. CONTRIBUTING.md says what each tier is for."""
 
+# The long tier upgrades from its binaries, which `make release-binaries` builds.
+LAST_RELEASE = "f130d28e"
 # The Python tests in `make test`: a directory or file in tests/, and a text that their ids must contain.
 QUICK_PYTHON = {
     "clients/parity/": "",
@@ -8,10 +10,10 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/": "76fa964",
+    "upgrade/test_stored_data": LAST_RELEASE,
 }
-# The commits that were released. The stored data of any other commit is tested with the integrations.
-RELEASED = {"7133692", "ac50cd6", "b3a7e88", "76fa964"}
+# The commits that were released.
+RELEASED = {"7133692", "ac50cd6", "b3a7e88", "76fa964", LAST_RELEASE}
 
 # Rust tests, as filters of cargo-nextest. `test_tiers.py` checks that each test matches exactly one.
 _TIMING = r"test(/(^|::)timing::/) | (package(keyward-policy) & test(/^speed::/))"

@@ -1,29 +1,31 @@
 #!/bin/sh
 # Builds the binaries of a released commit from this repository's history, once per machine, and prints their directory.
-#   tests/upgrade/build-release.sh ac50cd6
-#   tests/upgrade/build-release.sh b3a7e88 release    # optimised, for benchmarks
+#   tests/upgrade/build-release.sh f130d28e
+#   tests/upgrade/build-release.sh f130d28e release    # optimised, for benchmarks
 set -eu
 cd "$(dirname "$0")/../.."
 
 commit=${1:?usage: build-release.sh COMMIT}
-if ! full=$(git rev-parse --quiet --verify "$commit^{commit}"); then
-    echo "this clone lacks the commit $commit; run git fetch --unshallow" >&2
-    exit 1
-fi
 releases="${XDG_CACHE_HOME:-$HOME/.cache}/keyward/releases"
 profile=${2:-quick}
-binaries="$releases/$full${2:+-$2-lto-${CARGO_PROFILE_RELEASE_LTO:-false}}"
+binaries="$releases/$commit${2:+-$2-lto-${CARGO_PROFILE_RELEASE_LTO:-false}}"
 mkdir -p "$releases"
 exec 9>"$releases/lock"
 flock 9
 
 if [ ! -d "$binaries" ]; then
-    echo "building Keyward at $commit; this takes seven minutes or more, once" >&2
+    if ! git cat-file -e "$commit^{commit}"; then
+        echo "this clone lacks the commit $commit; run git fetch --unshallow" >&2
+        exit 1
+    fi
+    echo "building Keyward at $commit; this takes some minutes, once" >&2
     rocksdb=$(deploy/rocksdb.sh quick)
     # All releases share one target directory, and so most of their libraries.
     rm -rf "$releases/source" "$binaries.new"
     mkdir "$releases/source" "$binaries.new"
-    git archive "$full" | tar --extract --touch --directory "$releases/source"
+    git archive "$commit" | tar --extract --touch --directory "$releases/source"
+    # The release needs no toolchain of its own.
+    cp rust-toolchain.toml "$releases/source"
     cd "$releases/source"
     {
         printf '[profile.quick]\ninherits = "dev"\nopt-level = 0\ndebug = false\nincremental = false\n'

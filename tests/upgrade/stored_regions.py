@@ -62,6 +62,7 @@ class Node:
         self.directory = deployment.directory / name
         self.config = self.directory / "keyward.toml"
         self.address, self.aws_address = f"{HOST}:{port}", f"{HOST}:{port + 1}"
+        self.kmip_address = f"{HOST}:{port + 5}"
         self.server: Process | None = None
 
     def run(

@@ -15,10 +15,8 @@ from rolling_region import Binary, Identity, Node, Region, user_arn
 from rolling_workloads import Workloads, accepts, rejects
 from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
 
-pytestmark = pytest.mark.integration
-
 # The Region version of each release. A test starts from the first release, unless it has `each_release`.
-RELEASES = {"ac50cd6": 3, "b3a7e88": 9, "76fa964": 17}
+RELEASES = {"ac50cd6": 3, "b3a7e88": 9, "76fa964": 17, "f130d28e": 18}
 OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 18
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))

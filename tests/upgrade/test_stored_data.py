@@ -36,6 +36,7 @@ VERSIONS = {
     "681116f": 16,
     "0eea2a9": 17,
     "76fa964": 17,
+    "f130d28e": 18,
 }
 NEWEST_VERSION = 18
 LATER_SCHEMA = 100
@@ -63,7 +64,7 @@ def old(empty, commit):
         archive.extractall(empty.directory)
     for path in empty.directory.glob("*/**/*.toml"):
         text = path.read_text().replace(str(WRITTEN_IN), str(empty.directory))
-        for offset in range(4):
+        for offset in range(6):
             text = text.replace(f'{HOST}:{WRITTEN_PORT + offset}"', f'{HOST}:{empty.port + offset}"')
         path.write_text(text)
     if has_key_stores(commit):
@@ -139,6 +140,7 @@ def test_every_fixture_is_tested():
     assert {path.name for path in FIXTURES.iterdir()} == set(VERSIONS)
 
 
+@pytest.mark.opens
 @each_fixture
 def test_data_directories_keep_their_contents_before_and_after_finalizing(old, commit):
     old.start()
@@ -211,6 +213,7 @@ def test_a_restore_reads_revocations_from_an_old_data_directory(old, commit):
     assert restored["GrantsRevokedLater"] == restored["AccessKeysRevokedLater"] == []
 
 
+@pytest.mark.opens
 @each_fixture
 def test_restored_snapshots_have_the_same_contents_and_region_version(old, commit):
     for node in old.nodes.values():

@@ -24,6 +24,7 @@ from stored_objects_0_1 import Objects01
 from stored_objects_0_9 import Objects09
 from stored_objects_0_10 import Objects010
 from stored_objects_0_19 import Objects019
+from stored_objects_0_20 import Objects020
 from stored_regions import WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
 from support import ROOT, ignore_aws_configuration
 
@@ -35,6 +36,7 @@ RELEASES = {
         ["bce37ef", "0ffb1e5", "03f3f68", "a73fa9f", "d21a691", "5ec03ad", "458b1db", "681116f", "0eea2a9"], Objects010
     ),
     "76fa964": Objects019,
+    "f130d28e": Objects020,
 }
 HERE = Path(__file__).resolve().parent
 

@@ -1,0 +1,63 @@
+"""This version opens the KMIP objects and Tang names of 0.20.0, and applies the logs that its nodes have left."""
+
+import base64
+import fcntl
+import pathlib
+import shutil
+import tempfile
+
+import pytest
+from stored_objects import PLAINTEXT
+from stored_objects_0_20 import CRASHED_REGION, crashed_nodes, start_all
+from stored_volume_keys import assert_same_volume_keys
+from support import REGION
+from test_stored_data import NEWEST_VERSION, empty, old
+
+__all__ = ["empty", "old"]
+
+pytestmark = pytest.mark.parametrize("commit", ["f130d28e"])
+
+
+@pytest.fixture
+def crashed(old):
+    """The three nodes. Their ports are fixed, so other runs on this machine wait."""
+    with (pathlib.Path(tempfile.gettempdir()) / "keyward-crashed-region.lock").open("w") as lock, old:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        yield crashed_nodes(old)
+
+
+def assert_has_all_changes(node):
+    for name in ["applied", "not-applied"]:
+        plaintext = node("key", "decrypt", f"files/history-{name}.ciphertext")["Plaintext"]
+        assert base64.b64decode(plaintext).decode() == PLAINTEXT
+    assert "is disabled" in node.run("key", "list", caller=f"{CRASHED_REGION}/dismissed").stderr
+    assert_same_volume_keys(node)
+
+
+def test_three_nodes_apply_their_logs_and_keep_them_after_finalizing(crashed):
+    start_all(crashed)
+    for node in crashed:
+        assert_has_all_changes(node)
+
+    assert crashed[0]("cluster", "upgrade", "finalize", "--yes")["RegionVersion"] == NEWEST_VERSION
+    for node in crashed:
+        node.kill()
+    start_all(crashed)
+    for node in crashed:
+        assert_has_all_changes(node)
+
+
+def test_volume_keys_stay_the_same_after_finalizing(old):
+    old.start()
+    old.link()
+    assert_same_volume_keys(old.eu)
+    old.eu.approved("cluster", "upgrade", "finalize", "--yes")
+    assert_same_volume_keys(old.eu)
+
+
+def test_a_restored_snapshot_has_the_volume_keys(old):
+    shutil.rmtree(old.eu.directory / "data")
+    old.eu("snapshot", "restore", f"{REGION}.snapshot", "--config", old.eu.config)
+    old.start()
+    old.link()
+    assert_same_volume_keys(old.eu)
