@@ -1,7 +1,7 @@
 # The image of Keyward (docs/start/install.md). `make package` builds the same image without an engine.
 #   docker build --file Containerfile --tag keyward .
 
-FROM rust:1.95-bookworm AS build
+FROM rust:1.100.1-bookworm AS build
 WORKDIR /src
 COPY . .
 RUN make build LTO=fat PGO=true && deploy/package/image-root.sh target/pgo/bin /image

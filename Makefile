@@ -5,7 +5,8 @@
 
 SHELL := /bin/sh
 .DEFAULT_GOAL := help
-.PHONY: help setup setup-release setup-tests setup-long demo demo-regions demo-chaos demo-s3 build package test-residue test-package
+.PHONY: help setup setup-release setup-profile setup-tests setup-long setup-node release-binaries
+.PHONY: demo demo-regions demo-chaos demo-s3 build package test-residue test-package
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
@@ -55,6 +56,13 @@ setup-release:
 	@deploy/setup.sh build
 	@deploy/link-rocksdb.sh
 
+setup-profile:
+	@deploy/setup.sh build
+	@deploy/package/optimise.sh setup
+
+setup-node:
+	@deploy/setup.sh node
+
 setup-tests: setup
 	@deploy/setup.sh test
 
@@ -85,11 +93,10 @@ $(BOTO3_VENV)/ready: tests/clients/requirements.txt | setup
 	$(BOTO3_VENV)/bin/pip install --quiet $$(grep '^boto' $<)
 	touch $@
 
-build: setup-release ## Build: Build the binaries for use: target/release/keyward and keyward-s3
+build: $(if $(WITH_PROFILE),setup-profile) setup-release ## Build: Build the binaries for use: target/release/keyward and keyward-s3
 ifeq ($(WITH_PROFILE),)
 	$(BUILD) --release --bin keyward --bin keyward-s3
 else
-	@deploy/setup.sh profile
 	deploy/package/optimise.sh build
 endif
 
@@ -117,7 +124,7 @@ test-package: $(BINARIES_BUILT) $(if $(BINARIES_BUILT),test-residue) setup-long 
 test: test-binaries $(VENV)/ready ## Test: Test every crate, the formats, the surface, parity, and each main journey
 	@$(TIER) quick
 
-test-long: long-binaries $(VENV)/long-ready $(NODE_MODULES)/ready ## Test: Run all other functional tests: sweeps, faults, drills, clients, the browser
+test-long: $(NODE_MODULES)/ready long-binaries release-binaries $(VENV)/long-ready ## Test: Run all other functional tests: sweeps, faults, drills, clients, the browser
 	@$(TIER) long
 
 test-timing: build setup-long $(VENV)/ready ## Test: Check rates and latencies with an optimised build; needs a quiet machine
@@ -128,6 +135,10 @@ test-binaries: setup-tests
 
 long-binaries: setup-long
 	$(BUILD) --profile long --bin keyward --bin keyward-s3 --example esdk_local
+
+# The binaries from which the long tier upgrades a Region. The first call needs the git history.
+release-binaries: setup
+	@tests/upgrade/build-release.sh f130d28e
 
 # Parts of the tiers.
 test-rust: test-crates test-region
@@ -160,7 +171,7 @@ $(VENV)/long-ready: tests/clients/browser.txt $(VENV)/ready
 	$(VENV)/bin/pip install --quiet -r $<
 	touch $@
 
-$(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-long
+$(NODE_MODULES)/ready: tests/clients/javascript/package-lock.json | setup-node
 	cd tests/clients/javascript && npm ci --ignore-scripts --no-audit --no-fund --loglevel=error
 	touch $@
 
@@ -178,7 +189,7 @@ test-operations: long-binaries $(VENV)/long-ready
 	$(LONG_PYTEST) $(OPERATIONS)
 
 # Open the data that earlier versions have written.
-test-stored-data: long-binaries $(VENV)/ready
+test-stored-data: long-binaries release-binaries $(VENV)/ready
 	$(LONG_PYTEST) tests/upgrade
 
 # Check that no command, field, RPC, setting or metric has gone or changed.

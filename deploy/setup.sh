@@ -2,10 +2,23 @@
 # Installs missing Debian packages. `setup.sh build` installs those that a build needs, `setup.sh test` also those that
 # `make test` needs, and `setup.sh long` adds those of the other tests.
 # `setup.sh s3` adds only the clients of the S3 demo and benchmark, `setup.sh lint` the linters.
-# `setup.sh profile` adds the tool for profile-guided optimisation.
 # `setup.sh package` adds the tools that build the package and the image, `setup.sh containers` also those that run them.
 # `setup.sh storage DIRECTORY` installs nothing: it unpacks Swift, Barbican and Ceph there, so none of their services starts.
+# `setup.sh node` installs nothing either, since Debian's Node.js is too old: it checks the version.
 set -eu
+
+require() { # require NAME VERSION FOUND ADVICE
+    if ! printf '%s\n%s\n' "$2" "$3" | sort --version-sort --check=quiet; then
+        echo "error: this needs $1 $2 or later, and found ${3:-none}: $4" >&2
+        exit 1
+    fi
+}
+
+if [ "${1:-build}" = node ]; then
+    require Node.js 26 "$(node --version 2>/dev/null | tr -d v)" "install it from https://nodejs.org"
+    exit 0
+fi
+require Rust 1.100 "$(rustc --version | cut -d ' ' -f 2)" "install it with https://rustup.rs"
 
 if [ "${1:-build}" = storage ]; then
     [ ! -e "$2/ready" ] || exit 0
@@ -65,11 +78,6 @@ if [ "${1:-build}" = containers ]; then
     need nginx test -x /usr/sbin/nginx
     need libnginx-mod-stream test -f /usr/lib/nginx/modules/ngx_stream_module.so
 fi
-if [ "${1:-build}" = profile ]; then
-    # The format of a profile is that of the compiler's LLVM.
-    llvm=$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')
-    need "llvm-$llvm" command -v "llvm-profdata-$llvm"
-fi
 if [ "${1:-build}" = lint ]; then
     need git git --version
     need shellcheck shellcheck --version
@@ -93,9 +101,6 @@ if [ "${1:-build}" = test ]; then
     need git git --version
 fi
 if [ "${1:-build}" = long ]; then
-    # Clients in JavaScript. They also run on Debian 12's Node.js 18.
-    need nodejs node --version
-    need npm npm --version
     # Network namespaces.
     need iproute2 command -v ip
     # The commands in the manual.

@@ -1,5 +1,6 @@
 #!/bin/bash
 # Profile-guided optimisation (docs/decisions/0035-link-time-optimisation.md).
+#   optimise.sh setup        gets llvm-profdata from rustup, unless LLVM_PROFDATA names another, and checks it
 #   optimise.sh build        builds keyward and keyward-s3, in target/pgo/bin
 #   optimise.sh test ARG...  runs `cargo test` on the same libraries
 set -euo pipefail
@@ -11,6 +12,23 @@ profile=$dir/keyward.profdata
 host=$(rustc -vV | sed -n 's/^host: //p')
 options=(--locked --release --target "$host" --target-dir "$dir")
 built=$dir/$host/release
+profdata=${LLVM_PROFDATA:-$(rustc --print sysroot)/lib/rustlib/$host/bin/llvm-profdata}
+
+llvm_of() {
+    "$@" 2>/dev/null | sed -n 's/.*LLVM version:\{0,1\} \([0-9]*\).*/\1/p' || true
+}
+
+# The format of a profile is that of the compiler's LLVM.
+setup() {
+    [ -n "${LLVM_PROFDATA:-}" ] || [ -x "$profdata" ] || rustup component add llvm-tools || true
+    local needed found
+    needed=$(llvm_of rustc -vV) found=$(llvm_of "$profdata" --version)
+    if [ "$found" != "$needed" ]; then
+        echo "error: profile-guided optimisation needs llvm-profdata of LLVM $needed, and $profdata is ${found:+of LLVM }${found:-missing}:" \
+            "run 'rustup component add llvm-tools', name another with LLVM_PROFDATA, or build with PGO=false" >&2
+        exit 1
+    fi
+}
 
 # An unchanged file keeps its time, so that nothing is trained or built again.
 update() {
@@ -31,8 +49,7 @@ train() {
     rm -rf "$dir/counts"
     LLVM_PROFILE_FILE="$dir/counts/%m.profraw" python3 -B deploy/package/train.py "$dir/instrumented/keyward"
     # --sparse omits the functions that never ran. Otherwise they would be optimised for size.
-    "llvm-profdata-$(rustc -vV | sed -n 's/^LLVM version: \([0-9]*\).*/\1/p')" \
-        merge --sparse --output "$profile.new" "$dir/counts"
+    "$profdata" merge --sparse --output "$profile.new" "$dir/counts"
     mv "$profile.new" "$profile"
 }
 
@@ -41,6 +58,9 @@ with_profile() {
 }
 
 case ${1:-} in
+setup)
+    setup
+    ;;
 build)
     instrument
     [ "$profile" -nt "$dir/instrumented/keyward" ] || train
@@ -53,7 +73,7 @@ test)
     with_profile "$@"
     ;;
 *)
-    echo "usage: $0 build | test ARG..." >&2
+    echo "usage: $0 setup | build | test ARG..." >&2
     exit 2
     ;;
 esac
