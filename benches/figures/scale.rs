@@ -34,7 +34,7 @@ pub async fn create_keys(region: &Region, count: usize) -> Vec<String> {
             let (remaining, created) = (Arc::clone(&remaining), Arc::clone(&created));
             RealEnv.start(async move {
                 let take = |n: usize| n.checked_sub(1);
-                while remaining.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                while remaining.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                     let key = create_key(&client).await.expect("a key");
                     created.lock().push(key);
                 }

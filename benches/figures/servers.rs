@@ -93,7 +93,7 @@ impl ServerProcess {
 
     /// Runs the server on the node's directory until the process is killed.
     pub async fn serve(self) {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(keyward_outgoing::tls_provider().install_default());
         let (Self { dir, listen, kind }, tls) = (&self, embedded_node::tls_files(&self.dir));
         let response = || std::fs::read(dir.join(RESPONSE_FILE)).expect("a response");
         let grpc = |work: fn()| {

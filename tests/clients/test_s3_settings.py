@@ -161,6 +161,7 @@ def test_only_sse_c_can_be_blocked(dev):
     "body, cause",
     [
         (b"<Delete><Object><Key>a</Key><Colour>b</Colour></Object></Delete>", "<Colour> is unknown"),
+        (b"<Delete><Object><Key>a</Key></Object><Objekt><Key>b</Key></Objekt></Delete>", "<Objekt> is unknown"),
         (b"<Delete><Object></Object></Delete>", "a required element is missing"),
         (b"<Delete><Object><Key>a</Key></Object><Quiet>maybe</Quiet></Delete>", "a value is invalid"),
         (b"<Delete><Object>", "not a valid <Delete>"),

@@ -57,7 +57,7 @@ pub async fn prepare(region: &mut Region) -> Value {
 
 /// Runs the node, and makes the calls.
 pub async fn run(settings: &Value) {
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(keyward_outgoing::tls_provider().install_default());
     let setting = |name: &str| settings[name].as_str().expect("a setting");
     let dir = Path::new(setting("dir"));
     let (node, pki) = (dir.join("node-1"), dir.join("pki"));

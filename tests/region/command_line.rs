@@ -523,7 +523,7 @@ async fn chain_length(region: &Region) -> usize {
 async fn sighup_reloads_certificates_and_the_log_filter() {
     let region = Region::start(1);
     region.wait_serving(1).await;
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = keyward_outgoing::tls_provider().install_default();
     assert_eq!(chain_length(&region).await, 1);
     let (config, certificate) = (region.config(1), region.node_dir(1).join("node.pem"));
     let text = fs::read_to_string(&config).expect("read");

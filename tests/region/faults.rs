@@ -288,7 +288,7 @@ async fn a_new_node_receives_a_snapshot_if_the_log_was_purged() {
             RealEnv.start(async move {
                 let mut last = None;
                 let take = |n: u64| n.checked_sub(1);
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                while left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                     last = Some(create_key(&client).await.expect("a key"));
                 }
                 last
@@ -341,7 +341,7 @@ async fn a_node_that_was_down_catches_up_with_many_changes() {
             RealEnv.start(async move {
                 let key = create_key(&client).await.expect("a key");
                 let take = |n: u64| n.checked_sub(1);
-                while left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
+                while left.try_update(Ordering::Relaxed, Ordering::Relaxed, take).is_ok() {
                     set_enabled(&client, &key, true).await.expect("changed");
                 }
                 key

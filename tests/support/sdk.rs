@@ -72,7 +72,7 @@ pub fn roots(authority_pem: &[u8]) -> rustls::RootCertStore {
 /// Returns a connector that trusts a certificate authority.
 pub fn connector(authority_pem: &[u8]) -> TlsConnector {
     let roots = roots(authority_pem);
-    drop(rustls::crypto::ring::default_provider().install_default());
+    drop(keyward_outgoing::tls_provider().install_default());
     let config =
         rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
     TlsConnector::from(Arc::new(config))

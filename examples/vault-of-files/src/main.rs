@@ -7,6 +7,10 @@ use vault_of_files::{Cli, VaultError, run};
 
 fn main() -> ExitCode {
     let cli = Cli::parse();
+    #[expect(
+        deprecated,
+        reason = "its successor needs AWS-LC, which the Rust client does without"
+    )]
     drop(rustls::crypto::ring::default_provider().install_default());
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build();

@@ -98,7 +98,7 @@ mod tests {
         let id = RootId::new("file", [0xab; 16]);
         assert_eq!(id.to_string(), format!("file:{}", "ab".repeat(16)));
         assert_eq!(id.as_str().parse::<RootId>().unwrap(), id);
-        let bytes = postcard::to_allocvec(&id).unwrap();
+        let bytes = postcard::to_vec(&id).unwrap();
         assert_eq!(postcard::from_bytes::<RootId>(&bytes).unwrap(), id);
         let digits = "0".repeat(32);
         assert!(format!("pkcs11:{digits}").parse::<RootId>().is_ok());
@@ -110,7 +110,7 @@ mod tests {
         {
             assert!(format!("{name}:{digits}").parse::<RootId>().is_err(), "{name}:{digits}");
         }
-        let foreign = postcard::to_allocvec("not an id").unwrap();
+        let foreign = postcard::to_vec("not an id").unwrap();
         assert!(postcard::from_bytes::<RootId>(&foreign).is_err());
     }
 }

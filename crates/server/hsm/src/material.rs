@@ -179,7 +179,7 @@ impl BackingKey {
         let next = |due| (due <= now).then_some(now + ROUND_TRIP_SECONDS);
         parsed
             .round_trip_at
-            .fetch_update(Ordering::Relaxed, Ordering::Relaxed, next)
+            .try_update(Ordering::Relaxed, Ordering::Relaxed, next)
             .is_ok_and(|due| due > 0)
     }
 

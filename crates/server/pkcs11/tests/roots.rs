@@ -270,7 +270,7 @@ fn the_root_key_is_generated_in_the_token_and_never_leaves_it() {
             let sealed = block_on(hsm.generate_domain_key()).unwrap();
             assert_eq!(sealed.copies[0].sealed[..2], [1, 1]);
             reopens(&hsm, &sealed).unwrap();
-            fs::write(kept, postcard::to_allocvec(&sealed).unwrap()).unwrap();
+            fs::write(kept, postcard::to_vec(&sealed).unwrap()).unwrap();
         } else {
             let root = fixture.open(fixture.config(bytes(PIN))).unwrap();
             let sealed: SealedDomainKey = postcard::from_bytes(&fs::read(kept).unwrap()).unwrap();

@@ -110,7 +110,7 @@ struct Server {
 
 impl Server {
     async fn start() -> Self {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let directory = tempfile::tempdir().unwrap();
         let (region, now): (Region, _) =
             (REGION.parse().unwrap(), Timestamp(RealEnv.wall_now_ms()));

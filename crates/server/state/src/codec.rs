@@ -46,9 +46,9 @@ pub fn is_schema_error(text: &str) -> bool {
 fn write<T: Serialize>(schema: u8, value: &T, mut bytes: Vec<u8>) -> (Vec<u8>, Needs) {
     bytes.clear();
     bytes.push(schema);
-    let (written, needs) = in_record(schema, || postcard::to_extend(value, bytes));
+    let (written, needs) = in_record(schema, || postcard::to_extend(value, &mut bytes));
     match written {
-        Ok(bytes) => (bytes, needs),
+        Ok(()) => (bytes, needs),
         Err(error) => unreachable!("a type that cannot be encoded: {error}"),
     }
 }
@@ -120,9 +120,8 @@ pub fn decode<T: DeserializeOwned>(bytes: &[u8]) -> Result<T, CodecError> {
     if !(1..=SCHEMA).contains(&schema) {
         return Err(CodecError::Schema(schema));
     }
-    let (decoded, _) = in_record(schema, || postcard::take_from_bytes(body));
-    let (value, rest) = decoded.map_err(|e| CodecError::Damaged(e.to_string()))?;
-    if rest.is_empty() { Ok(value) } else { Err(CodecError::Damaged("trailing bytes".into())) }
+    let (decoded, _) = in_record(schema, || postcard::from_bytes_exact(body));
+    decoded.map_err(|e| CodecError::Damaged(e.to_string()))
 }
 
 #[cfg(test)]

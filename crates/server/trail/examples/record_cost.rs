@@ -85,7 +85,7 @@ async fn in_flight(trail: &Arc<Trail>, sample: &Arc<SampleCall>, tasks: u64) {
         let done = done.clone();
         RealEnv.spawn(async move {
             let claim =
-                || left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
+                || left.try_update(Ordering::Relaxed, Ordering::Relaxed, |n| n.checked_sub(1));
             while claim().is_ok() {
                 let put = trail.append_and_wait(&RealEnv, |trail| sample.append(trail)).await;
                 put.unwrap_or_else(|error| panic!("{error}"));

@@ -71,6 +71,7 @@ fn provider() -> Arc<CryptoProvider> {
 
 /// Returns the process's default crypto provider, as gRPC does, or else that of `ring`.
 #[cfg(not(feature = "all-algorithms"))]
+#[expect(deprecated, reason = "its successor needs AWS-LC, which the Rust client does without")]
 fn provider() -> Arc<CryptoProvider> {
     CryptoProvider::get_default()
         .cloned()

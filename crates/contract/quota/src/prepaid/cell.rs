@@ -28,7 +28,7 @@ impl PrepaidTokens {
     pub fn take(&self, cost: u64, now: Duration) -> bool {
         let now = millis(now);
         self.0
-            .fetch_update(Ordering::AcqRel, Ordering::Acquire, |prepaid| {
+            .try_update(Ordering::AcqRel, Ordering::Acquire, |prepaid| {
                 let (expiry, tokens) = (prepaid >> TOKEN_BITS, prepaid & TOKENS_MAX);
                 (now < expiry && tokens >= cost).then(|| prepaid - cost)
             })
@@ -37,7 +37,7 @@ impl PrepaidTokens {
 
     /// Puts back tokens that were taken a moment ago, for a call that another quota rejected.
     pub fn put_back(&self, cost: u64) {
-        let _ = self.0.fetch_update(Ordering::AcqRel, Ordering::Acquire, |prepaid| {
+        let _ = self.0.try_update(Ordering::AcqRel, Ordering::Acquire, |prepaid| {
             ((prepaid & TOKENS_MAX) + cost <= TOKENS_MAX).then(|| prepaid + cost)
         });
     }

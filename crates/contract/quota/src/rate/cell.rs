@@ -89,7 +89,7 @@ impl RateCell {
     pub fn put_back(&self, cost: u64) {
         let back = self.interval * cost;
         // A cell that was closed meanwhile counted these tokens as taken. They stay taken.
-        let _ = self.full_at.fetch_update(Ordering::AcqRel, Ordering::Relaxed, |full_at| {
+        let _ = self.full_at.try_update(Ordering::AcqRel, Ordering::Relaxed, |full_at| {
             (full_at != CLOSED).then(|| full_at.saturating_sub(back))
         });
     }

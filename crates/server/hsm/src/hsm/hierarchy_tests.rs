@@ -75,10 +75,10 @@ fn a_closed_domain_key_cannot_be_used() {
 fn ids_and_sealed_forms_round_trip_through_postcard() {
     let (hsm, domain) = hsm_with_domain(1);
     let sealed = block_on(hsm.generate_domain_key()).unwrap();
-    let bytes = postcard::to_allocvec(&sealed).unwrap();
+    let bytes = postcard::to_vec(&sealed).unwrap();
     assert_eq!(postcard::from_bytes::<SealedDomainKey>(&bytes).unwrap(), sealed);
     let (_, token) = hsm.generate_backing_key(domain, key_id(1)).unwrap();
-    let bytes = postcard::to_allocvec(&token).unwrap();
+    let bytes = postcard::to_vec(&token).unwrap();
     assert_eq!(postcard::from_bytes::<SealedToken>(&bytes).unwrap(), token);
     assert_eq!(format!("{token:?}"), format!("SealedToken({} bytes)", token.as_bytes().len()));
 }

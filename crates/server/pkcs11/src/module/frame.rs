@@ -18,7 +18,7 @@ pub(super) struct Frame(Zeroizing<Vec<u8>>);
 
 impl Frame {
     pub(super) fn new(message: &impl Serialize) -> Result<Self, Error> {
-        let size = postcard::serialize_with_flavor(message, postcard::ser_flavors::Size::default());
+        let size = postcard::serialized_size(message);
         let size = size.ok().filter(|size| *size <= BYTES_MAX).ok_or(Error::InvalidValue)?;
         let mut bytes = Zeroizing::new(vec![0; HEAD_BYTES + size]);
         bytes[..HEAD_BYTES].copy_from_slice(&(size as u32).to_le_bytes());

@@ -22,7 +22,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use parking_lot::{Mutex, RwLock, RwLockReadGuard};
+use parking_lot::{Mutex, RecursiveRwLock, RecursiveRwLockReadGuard};
 
 pub use self::child::serve_if_child;
 pub(crate) use self::error::{Error, RvError};
@@ -72,7 +72,7 @@ pub(crate) struct Module {
     /// The longest timeout of its roots, in seconds.
     patience: Arc<AtomicU64>,
     /// The epoch. It changes only while no call is inside the module.
-    epoch: RwLock<u64>,
+    epoch: RecursiveRwLock<u64>,
     /// The results of earlier logins.
     pins: Mutex<BTreeMap<TokenId, Arc<Mutex<PinGuard>>>>,
     claims: Mutex<BTreeMap<TokenId, Weak<TokenUser>>>,
@@ -149,8 +149,8 @@ impl Module {
     }
 
     /// Enters the module. The returned epoch does not change while the guard is held.
-    pub(crate) fn enter(&self) -> RwLockReadGuard<'_, u64> {
-        self.epoch.read_recursive()
+    pub(crate) fn enter(&self) -> RecursiveRwLockReadGuard<'_, u64> {
+        self.epoch.read()
     }
 
     /// Starts another process, unless another thread has done so since the epoch `seen`.

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 
 use keyward_env::{Entropy, OsEntropy};
 use parking_lot::{Mutex, RwLock, RwLockWriteGuard};
+use redb::backends::FileBackend;
 use redb::{Database, ReadableDatabase, ReadableTable, TableDefinition};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -208,7 +209,7 @@ pub fn require_space(directory: &Path, bytes: u64) -> StoreResult {
 fn create(directory: &Path) -> StoreResult {
     let new = directory.join(format!("{INDEX_FILE}.new"));
     let file = File::options().read(true).write(true).create(true).truncate(true).open(&new)?;
-    drop(Database::builder().create_file(file).map_err(failed)?);
+    drop(Database::builder().create_with_backend(FileBackend::new(file)).map_err(failed)?);
     File::open(&new)?.sync_all()?;
     fs::rename(new, directory.join(INDEX_FILE))?;
     // The directories may be new as well. This process cannot have created one that it may not read.

@@ -43,7 +43,7 @@ pub struct Grpc<'a> {
 impl<'a> Grpc<'a> {
     /// Starts the server, and connects as [`SECOND_OPERATOR`].
     pub async fn start(meter: &'a Meter, authority: &Authority, spool: &Path) -> Self {
-        drop(rustls::crypto::ring::default_provider().install_default());
+        drop(rustls::crypto::aws_lc_rs::default_provider().install_default());
         let (kms, (key, request)) = (&meter.kms, signing_request().unwrap());
         let node = authority
             .issue_node(&request, 1, &["127.0.0.1".to_owned()], &OsEntropy, kms.node().wall_now())

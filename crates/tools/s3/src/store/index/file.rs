@@ -2,13 +2,12 @@
 //! module protects the header and the file's length from a power cut.
 
 use std::fs::File;
-use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
 
 use parking_lot::Mutex;
-use redb::StorageBackend;
 use redb::backends::FileBackend;
+use redb::{BackendError, StorageBackend};
 
 use super::{INDEX_FILE, checked, failed, with_crc};
 use crate::error::{StoreError, StoreResult};
@@ -21,6 +20,7 @@ const HEADER_BYTES: usize = 512;
 /// the index is opened or closed.
 const MAGIC_BYTES: usize = 9;
 
+/// It takes no lock, because the store has locked its whole directory.
 #[derive(Debug)]
 pub struct IndexFile {
     file: FileBackend,
@@ -34,47 +34,47 @@ impl IndexFile {
     pub fn open(directory: &Path) -> StoreResult<Self> {
         let mut options = File::options();
         options.read(true).write(true);
-        let file = FileBackend::new(options.open(directory.join(INDEX_FILE))?).map_err(failed)?;
-        if file.len()? < HEADER_BYTES as u64 {
+        let file = FileBackend::new(options.open(directory.join(INDEX_FILE))?);
+        if file.len().map_err(failed)? < HEADER_BYTES as u64 {
             return Err(StoreError::Damaged(format!("{INDEX_FILE} is truncated")));
         }
         let copy = options.create(true).truncate(false).open(directory.join(HEADER_FILE))?;
         let (mut stored, mut magic) = ([0; HEADER_BYTES + 4], [0; MAGIC_BYTES]);
         copy.read_at(&mut stored, 0)?;
-        file.read(0, &mut magic)?;
+        file.read(0, &mut magic).map_err(failed)?;
         if let Some(header) = checked(&stored).filter(|header| !header.starts_with(&magic)) {
             tracing::warn!(
                 "the header of {INDEX_FILE} is damaged: restoring it from {HEADER_FILE}"
             );
-            file.write(0, header)?;
+            file.write(0, header).map_err(failed)?;
         }
         let opened = Self { file, copy, copied_flags: Mutex::default() };
-        opened.sync_data()?;
+        opened.sync_data().map_err(failed)?;
         File::open(directory)?.sync_all()?;
         Ok(opened)
     }
 }
 
 impl StorageBackend for IndexFile {
-    fn len(&self) -> io::Result<u64> {
+    fn len(&self) -> Result<u64, BackendError> {
         self.file.len()
     }
 
-    fn read(&self, offset: u64, out: &mut [u8]) -> io::Result<()> {
+    fn read(&self, offset: u64, out: &mut [u8]) -> Result<(), BackendError> {
         self.file.read(offset, out)
     }
 
-    fn write(&self, offset: u64, data: &[u8]) -> io::Result<()> {
+    fn write(&self, offset: u64, data: &[u8]) -> Result<(), BackendError> {
         self.file.write(offset, data)
     }
 
     /// redb cannot open a file whose header has reached the disk before the length that it states.
-    fn set_len(&self, len: u64) -> io::Result<()> {
+    fn set_len(&self, len: u64) -> Result<(), BackendError> {
         self.file.set_len(len)?;
         self.file.sync_data()
     }
 
-    fn sync_data(&self) -> io::Result<()> {
+    fn sync_data(&self) -> Result<(), BackendError> {
         let mut copied_flags = self.copied_flags.lock();
         self.file.sync_data()?;
         let mut header = [0; HEADER_BYTES];
@@ -87,7 +87,7 @@ impl StorageBackend for IndexFile {
         Ok(())
     }
 
-    fn close(&self) -> io::Result<()> {
+    fn close(&self) -> Result<(), BackendError> {
         self.file.close()
     }
 }
