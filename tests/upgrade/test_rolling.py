@@ -17,7 +17,7 @@ from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
 
 # The Region version of each release. A test starts from the first release, unless it has `each_release`.
 RELEASES = {"ac50cd6": 3, "b3a7e88": 9, "76fa964": 17, "f130d28e": 18}
-OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 18
+OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 19
 # The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
 LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))
 SCHEMA_ERROR = re.compile(f"the record has schema ({LATER_SCHEMAS}), and this build knows schemas 1 to {OLD_VERSION}")

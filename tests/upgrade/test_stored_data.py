@@ -38,7 +38,7 @@ VERSIONS = {
     "76fa964": 17,
     "f130d28e": 18,
 }
-NEWEST_VERSION = 18
+NEWEST_VERSION = 19
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -108,8 +108,8 @@ def assert_waits_for_finalizing(old, commit):
         assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], is_pending)
     if not is_pending:
         return
-    if VERSIONS[commit] in (13, 15, 16):
-        # Versions 14, 16 and 17 have no command of their own. Their tests are below, and in the service's crate.
+    if VERSIONS[commit] in (13, 15, 16, 18):
+        # Versions 14, 16, 17 and 19 have no command of their own. Their tests are below, and in the service's crate.
         return
     # Each of these needs the next version.
     command = {

@@ -60,8 +60,10 @@ impl RegionVersion {
     pub const CATCHING_UP: Self = Self(18);
     /// A primary Region proves that it has replicated a key to a Region that had deleted it.
     pub const REPLICA_PROOFS: Self = Self(18);
+    /// A node's TLS key is sealed under its root.
+    pub const SEALED_NODE_KEYS: Self = Self(19);
     /// The newest version that this build can run.
-    pub const NEWEST: Self = Self::STORE_RECORDS;
+    pub const NEWEST: Self = Self::SEALED_NODE_KEYS;
 
     /// Returns the version with this number, but at least [`Self::OLDEST`]. It can be above
     /// [`Self::NEWEST`], because other nodes may have later binaries.
