@@ -508,10 +508,13 @@ async fn chain_length(region: &Region) -> usize {
         .expect("added");
     let certificate = CertificateDer::from_pem_slice(&read("dev.pem")).expect("a certificate");
     let key = PrivateKeyDer::from_pem_slice(&read("dev.key")).expect("a key");
-    let config = rustls::ClientConfig::builder()
-        .with_root_certificates(roots)
-        .with_client_auth_cert(vec![certificate], key)
-        .expect("a configuration");
+    let config =
+        rustls::ClientConfig::builder_with_provider(keyward_outgoing::tls_provider().into())
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_root_certificates(roots)
+            .with_client_auth_cert(vec![certificate], key)
+            .expect("a configuration");
     let socket = tokio::net::TcpStream::connect(region.endpoint(1)).await.expect("connected");
     let name = "localhost".try_into().expect("a name");
     let connector = tokio_rustls::TlsConnector::from(Arc::new(config));

@@ -74,7 +74,11 @@ pub fn connector(authority_pem: &[u8]) -> TlsConnector {
     let roots = roots(authority_pem);
     drop(keyward_outgoing::tls_provider().install_default());
     let config =
-        rustls::ClientConfig::builder().with_root_certificates(roots).with_no_client_auth();
+        rustls::ClientConfig::builder_with_provider(Arc::new(keyward_outgoing::tls_provider()))
+            .with_safe_default_protocol_versions()
+            .expect("versions")
+            .with_root_certificates(roots)
+            .with_no_client_auth();
     TlsConnector::from(Arc::new(config))
 }
 

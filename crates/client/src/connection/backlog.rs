@@ -3,8 +3,6 @@
 //! Cheap calls queue in sockets before a node reads them, and refusing one costs the node most of
 //! what serving it would. So only the sender can shed them.
 
-#![expect(clippy::result_large_err, reason = "the error is that of every call")]
-
 use std::sync::atomic::Ordering::Relaxed;
 use std::sync::atomic::{AtomicBool, AtomicUsize};
 use std::time::Duration;

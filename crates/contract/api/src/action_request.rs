@@ -167,7 +167,7 @@ fn declared(action: &Action, name: &str) -> Option<&'static Parameter> {
 /// Returns the service and the resource of an ARN.
 fn service_and_resource(arn: &str) -> Option<(&str, &str)> {
     let mut fields = arn.strip_prefix("arn:")?.splitn(5, ':');
-    Some((fields.nth(1)?, fields.nth(2)?)).filter(|_| arn.bytes().all(|it| it.is_ascii_graphic()))
+    arn.bytes().all(|it| it.is_ascii_graphic()).then_some((fields.nth(1)?, fields.nth(2)?))
 }
 
 /// Returns `Tags` for `Tags.member.3.Key`.

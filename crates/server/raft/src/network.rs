@@ -331,6 +331,7 @@ impl<E: NodeEnv> RaftNetworkV2<TypeConfig<E>> for PeerClient<E> {
 }
 
 impl<E: NodeEnv> PeerClient<E> {
+    #[expect(clippy::result_large_err, reason = "openraft's trait returns this error")]
     async fn send_snapshot(
         &self,
         vote: Vote,
@@ -384,6 +385,7 @@ impl<E: NodeEnv> PeerClient<E> {
 
     /// Requests that the receiver install the snapshot, until a response arrives: responses can get
     /// lost, and installing takes a while.
+    #[expect(clippy::result_large_err, reason = "openraft's trait returns this error")]
     async fn request_install(
         &self,
         install: &PeerRequest<E>,

@@ -513,10 +513,14 @@ impl Server {
         roots.add(CertificateDer::from(self.authority.certificate().to_vec())).unwrap();
         let chain = vec![CertificateDer::from(client.certificate.clone())];
         let key = PrivateKeyDer::Pkcs8(client.private_key.clone().into());
-        let mut config = ClientConfig::builder()
-            .with_root_certificates(roots)
-            .with_client_auth_cert(chain, key)
-            .unwrap();
+        let mut config = ClientConfig::builder_with_provider(Arc::new(
+            rustls::crypto::aws_lc_rs::default_provider(),
+        ))
+        .with_safe_default_protocol_versions()
+        .expect("versions")
+        .with_root_certificates(roots)
+        .with_client_auth_cert(chain, key)
+        .unwrap();
         config.alpn_protocols = vec![b"h2".to_vec()];
         let socket = TcpStream::connect(("127.0.0.1", self.port)).await.unwrap();
         socket.set_nodelay(true).unwrap();

@@ -34,7 +34,7 @@ impl Encoding {
     fn of(bytes: &[u8]) -> Self {
         let wide = |unit_bytes, big_endian| Self::Wide { unit_bytes, big_endian };
         let is_utf16 = |big_endian| {
-            let units = bytes.chunks_exact(2).map(|pair| unit(pair, big_endian));
+            let units = bytes.as_chunks::<2>().0.iter().map(|pair| unit(pair, big_endian));
             bytes.contains(&0)
                 && 8 * units.filter(|unit| (1..128).contains(unit)).count() >= 3 * bytes.len()
         };

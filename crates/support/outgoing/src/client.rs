@@ -75,7 +75,7 @@ impl<E: Send + 'static> Client<E> {
         if let Some(mut connection) = self.0.take_idle() {
             request = match self.0.doubting(connection.send(request)).await {
                 Ok(response) => return Ok(self.reply(response, connection, place)),
-                Err((_, Some(unsent))) => unsent,
+                Err((_, Some(unsent))) => *unsent,
                 Err((error, None)) => {
                     copy.filter(|_| !error.is_parse()).ok_or(SendError::Http(error))?.map(body)
                 }

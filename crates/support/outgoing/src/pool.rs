@@ -99,11 +99,11 @@ impl Connection {
     pub async fn send(
         &mut self,
         request: Request<Body>,
-    ) -> Result<Response<Incoming>, (hyper::Error, Option<Request<Body>>)> {
+    ) -> Result<Response<Incoming>, (hyper::Error, Option<Box<Request<Body>>>)> {
         // Ignore the error: if the connection is closed, `try_send_request` returns the request.
         drop(self.sender.ready().await);
         self.sender.try_send_request(request).await.map_err(|mut error| {
-            let unsent = error.take_message();
+            let unsent = error.take_message().map(Box::new);
             (error.into_error(), unsent)
         })
     }

@@ -42,7 +42,7 @@ impl RecoverWithStore {
         let mut aside = OsString::from(data.components().as_path());
         aside.push(".before-recovery");
         let aside = PathBuf::from(aside);
-        let record = Some(aside.join("roots.toml")).filter(|_| data.join("roots.toml").exists());
+        let record = data.join("roots.toml").exists().then(|| aside.join("roots.toml"));
         let options = [("--config", config), ("--merge", aside.clone())].into_iter();
         let options = options.chain(record.map(|file| ("--roots-of", file)));
         let options =

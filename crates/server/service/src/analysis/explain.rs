@@ -66,7 +66,7 @@ impl<E: NodeEnv> Analyses<E> {
         };
         let mut searches: FuturesUnordered<_> =
             self.host.node.members().into_iter().map(search).collect();
-        let viewer = Some(ctx.account).filter(|_| !ctx.requester.identity.is_operator());
+        let viewer = (!ctx.requester.identity.is_operator()).then_some(ctx.account);
         let mut message = format!(
             "this Region has no record of request {id} that you may read (each Region has its own records)"
         );

@@ -57,7 +57,7 @@ impl Request {
     async fn send(&self, world: &World, by: &Credential) -> Result<Option<Credential>, KmsError> {
         match self {
             Self::Certificate { name, kind, key } => {
-                Ok(Some(world.certify(by, name, *kind, *key).await?).filter(|_| *key != CAROLS_KEY))
+                Ok((*key != CAROLS_KEY).then_some(world.certify(by, name, *kind, *key).await?))
             }
             Self::AccessKey(name) => world.create_access_key(by, name).await.map(Some),
             Self::Renewal => world.renew(by).await.map(Some),

@@ -316,7 +316,7 @@ pub(super) fn principal<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'
     };
     let arn = asked.parameter("arn").unwrap_or("principal");
     let mut all = vec![Effect::new(arn, standing(state, asked), Some(after))];
-    all.extend(power_of(state, Some(arn).filter(|_| asked.operation != "DisablePrincipal")));
+    all.extend(power_of(state, (asked.operation != "DisablePrincipal").then_some(arn)));
     all
 }
 

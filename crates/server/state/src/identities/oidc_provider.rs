@@ -123,6 +123,6 @@ impl IdentitiesPart {
     ) -> Option<(&Arc<Entity>, &OidcProvider)> {
         let entity = self.entity(home, &provider_arn(account, issuer))?;
         let counts = self.homes().any(|known| known == *home) && self.counts_for(home, account);
-        Some((entity, entity.provider.as_deref()?)).filter(|_| counts)
+        counts.then_some((entity, entity.provider.as_deref()?))
     }
 }

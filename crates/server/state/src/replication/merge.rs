@@ -103,7 +103,7 @@ impl Tx<'_, ReplicationPart> {
         let is_behind = peer.cursor.history == cursor.history && peer.cursor.index > cursor.index;
         // A late part lacks the newest certificates, which would then count as superseded.
         let is_late = is_behind && self.state.version() >= RegionVersion::LATE_FEEDS;
-        let sender = Some(&peer.region_id).filter(|_| !is_late);
+        let sender = (!is_late).then_some(&peer.region_id);
         for principal in principals {
             self.identities().merge_principal(sender, principal);
         }

@@ -192,7 +192,7 @@ async fn query_nodes(
         let Some((_, at)) = next else { break };
         if let Some(record) = nodes[at].page.pop_front() {
             results.print(&record.json);
-            printed[at] = Some(record.sequence).filter(|_| results.room() == 0);
+            printed[at] = (results.room() == 0).then_some(record.sequence);
         }
     }
     let (heads, results) = (&RegionHeads::fetch(client).await?, &*results);

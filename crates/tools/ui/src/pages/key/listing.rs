@@ -101,7 +101,7 @@ mod tests {
     fn braces_in_strings_and_conditions_are_no_statements() {
         let policy = "{\"Id\": \"{\",\n\"Statement\": [{\n\"Sid\": \"\\\"}\\\\\",\n\"Condition\": {}\n}, {}]}";
         assert_eq!(statement_lines(policy), [2..=5, 5..=5]);
-        assert_eq!(statement_lines("{\"Statement\":\r\n{\r\n}}"), [2..=3]);
+        assert!(statement_lines("{\"Statement\":\r\n{\r\n}}").into_iter().eq(Some(2..=3)));
     }
 
     #[test]
