@@ -275,12 +275,12 @@ impl Drop for OpenBao {
 /// Creates a certificate authority and a certificate for 127.0.0.1 in the directory. Returns a
 /// connector that trusts the authority.
 fn create_certificates(dir: &tempfile::TempDir) -> TlsConnector {
-    let authority_key = KeyPair::generate().expect("a key");
+    let authority_key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let mut authority = CertificateParams::new(Vec::new()).expect("parameters");
     authority.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     let certificate = authority.self_signed(&authority_key).expect("signed");
     let issuer = Issuer::new(authority, authority_key);
-    let key = KeyPair::generate().expect("a key");
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
     let node = CertificateParams::new(vec!["127.0.0.1".to_owned()]).expect("parameters");
     let node = node.signed_by(&key, &issuer).expect("signed");
     let write = |name: &str, text: String| {

@@ -296,7 +296,7 @@ mod tests {
     };
 
     fn client_config() -> ClientConfig {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let certificate = rcgen::CertificateParams::new(vec![]).unwrap().self_signed(&key).unwrap();
         ClientConfig {
             endpoints: vec!["localhost:1".to_owned()],

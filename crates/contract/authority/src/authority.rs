@@ -149,7 +149,13 @@ impl Authority {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        Self::create(KeyPair::generate().map_err(AuthorityError::Internal)?, region, entropy, now)
+        Self::create(
+            KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+                .map_err(AuthorityError::Internal)?,
+            region,
+            entropy,
+            now,
+        )
     }
 
     /// Like [`Self::generate`], but the authority allows only one intermediate authority, as those
@@ -159,7 +165,8 @@ impl Authority {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Self, AuthorityError> {
-        let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(AuthorityError::Internal)?;
         Self::with_name(key, &new_name(region, entropy), Some(1), entropy, now)
     }
 
@@ -583,7 +590,7 @@ mod tests {
         let issued = authority.issue_until(&own, &arn, not_after, &OsEntropy, now).unwrap();
         // An attacker with the authority's private key uses Alice's serial number in a certificate
         // for another key.
-        let stolen = KeyPair::generate().unwrap();
+        let stolen = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(arn.as_str()).unwrap())];
         params.serial_number = Some(SerialNumber::from_slice(&issued.serial));

@@ -15,7 +15,8 @@ const CURVES: [&[u8]; 2] = [
 
 /// Generates a private key (PKCS #8 DER) and a signing request (DER) for it.
 pub fn signing_request() -> Result<(zeroize::Zeroizing<Vec<u8>>, Vec<u8>), AuthorityError> {
-    let key = KeyPair::generate().map_err(AuthorityError::Internal)?;
+    let key =
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(AuthorityError::Internal)?;
     let request =
         CertificateParams::default().serialize_request(&key).map_err(AuthorityError::Internal)?;
     Ok((zeroize::Zeroizing::new(key.serialize_der()), request.der().to_vec()))

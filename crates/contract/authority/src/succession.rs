@@ -166,7 +166,7 @@ mod tests {
         while all.len() < count {
             let (last, is_first) = (all.last().unwrap().certificate(), all.len() == 1);
             let next = Authority::create_successor(
-                rcgen::KeyPair::generate().unwrap(),
+                rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
                 "eu-west-1",
                 last,
                 is_first,

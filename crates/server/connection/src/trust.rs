@@ -179,7 +179,7 @@ mod tests {
             for last in 0..FORMER_AUTHORITIES_MAX {
                 let former = all[last].certificate();
                 let next = Authority::create_successor(
-                    rcgen::KeyPair::generate().unwrap(),
+                    rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap(),
                     "eu-west-1",
                     former,
                     last == 0,

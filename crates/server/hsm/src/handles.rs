@@ -20,7 +20,8 @@ pub struct AuthorityKey(KeyPair);
 impl AuthorityKey {
     /// Returns a new private key (PKCS #8), and its public key.
     pub(crate) fn key_pair() -> Result<(Zeroizing<Vec<u8>>, Vec<u8>), HsmError> {
-        let key = KeyPair::generate().map_err(|_| HsmError::Crypto("generating a key pair"))?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)
+            .map_err(|_| HsmError::Crypto("generating a key pair"))?;
         Ok((key.serialize_der().into(), key.der_bytes().to_vec()))
     }
 

@@ -369,7 +369,7 @@ async fn clients_can_connect_whatever_the_names_of_outside_authorities_are() {
     let server = Server::start().await;
     // A TLS message has at most 64 KiB.
     for number in 0..12 {
-        let key = rcgen::KeyPair::generate().unwrap();
+        let key = rcgen::KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).unwrap();
         let mut params = rcgen::CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);
         let name = format!("{number}{}", "n".repeat(7_000));

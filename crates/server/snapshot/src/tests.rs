@@ -32,7 +32,7 @@ struct TestAuthority {
 
 impl TestAuthority {
     fn new() -> Self {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::default();
         params.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Constrained(0));
         let certificate = params.self_signed(&key).expect("signed").der().to_vec();
@@ -40,7 +40,7 @@ impl TestAuthority {
     }
 
     fn issue(&self, uri: &str) -> (KeyPair, Vec<u8>) {
-        let key = KeyPair::generate().expect("a key");
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).expect("a key");
         let mut params = CertificateParams::default();
         params.subject_alt_names = vec![SanType::URI(Ia5String::try_from(uri).expect("ASCII"))];
         let own = rustls_pki_types::CertificateDer::from(self.certificate.as_slice());

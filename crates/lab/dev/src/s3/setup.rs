@@ -145,7 +145,7 @@ fn write_shared_files(directory: &Path) -> Result<(), Failure> {
     let mut secret = Zeroizing::new([0; 32]);
     RealEnv.entropy().fill(&mut *secret);
     replace(&directory.join("peer.secret"), &Zeroizing::new(hex::encode(secret)), 0o600)?;
-    let key = KeyPair::generate().map_err(Failure::from_error)?;
+    let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(Failure::from_error)?;
     let (authority, certificate) = certify(&key).map_err(Failure::from_error)?;
     replace(&directory.join("server.key"), &Zeroizing::new(key.serialize_pem()), 0o600)?;
     replace(&directory.join("server.pem"), &certificate, 0o644)?;
@@ -159,7 +159,10 @@ fn certify(key: &KeyPair) -> Result<(String, String), rcgen::Error> {
     authority.distinguished_name.push(DnType::CommonName, "Keyward development S3");
     authority.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
     authority.key_usages = vec![KeyUsagePurpose::KeyCertSign];
-    let authority = CertifiedIssuer::self_signed(authority, KeyPair::generate()?)?;
+    let authority = CertifiedIssuer::self_signed(
+        authority,
+        KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256)?,
+    )?;
     let mut server = CertificateParams::new(["127.0.0.1".to_owned(), "localhost".to_owned()])?;
     server.distinguished_name.push(DnType::CommonName, "localhost");
     server.extended_key_usages = vec![ExtendedKeyUsagePurpose::ServerAuth];

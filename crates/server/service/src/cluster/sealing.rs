@@ -67,7 +67,7 @@ impl SnapshotSigner {
             internal_error("failed to create a key that signs the snapshot", what)
         };
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
-        let key = KeyPair::generate().map_err(|e| failed(&e))?;
+        let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(|e| failed(&e))?;
         let request =
             CertificateParams::default().serialize_request(&key).map_err(|e| failed(&e))?;
         let issued = authority
