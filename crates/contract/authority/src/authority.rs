@@ -5,14 +5,15 @@ use keyward_model::limits::{CERTIFICATE_DAYS, CERTIFICATE_DAYS_DEFAULT};
 use keyward_model::{KmsError, NodeId, PrincipalArn, Region, Timestamp};
 use rcgen::string::Ia5String;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose,
-    PublicKeyData, SanType, SerialNumber, SigningKey, SubjectPublicKeyInfo,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyIdMethod, KeyPair, KeyUsagePurpose, PublicKeyData, SanType, SerialNumber,
+    SigningKey, SubjectPublicKeyInfo,
 };
-use rustls_pki_types::{CertificateDer, CertificateSigningRequestDer, PrivatePkcs8KeyDer};
+use rustls_pki_types::{CertificateDer, PrivatePkcs8KeyDer};
 use time::OffsetDateTime;
 use x509_parser::prelude::{FromDer, ParsedExtension, X509Certificate};
 
+use crate::request::{RequestError, verified_key};
 use crate::succession::{name_of, new_name, path_limit};
 use crate::{Subject, subject_of};
 
@@ -37,11 +38,9 @@ pub const NODE_CERTIFICATE_MS: i64 = 30 * Timestamp::DAY_MS;
 /// The error of a certificate that could not be issued.
 #[derive(Debug, thiserror::Error)]
 pub enum AuthorityError {
-    /// The signing request is malformed, or its signature is invalid.
-    #[error(
-        "the certificate signing request is invalid ({0}): send a signed PKCS #10 request in DER"
-    )]
-    Request(rcgen::Error),
+    /// The signing request is not acceptable.
+    #[error("the certificate signing request {0}")]
+    Request(#[from] RequestError),
     /// The private key of an authority belongs to another certificate.
     #[error("the private key does not belong to the authority's certificate")]
     KeyMismatch,
@@ -402,7 +401,7 @@ impl<K: SigningKey> Authority<K> {
         now: Timestamp,
     ) -> Result<IssuedCertificate, AuthorityError> {
         let der = [&P256_SPKI, public_key].concat();
-        let key = SubjectPublicKeyInfo::from_der(&der).map_err(AuthorityError::Request)?;
+        let key = SubjectPublicKeyInfo::from_der(&der).map_err(AuthorityError::Internal)?;
         let subject = Subject::Region(region.clone(), region_id);
         let mark = is_for_development.then(|| DEVELOPMENT_MARK.to_owned());
         self.certify(&key, &subject, mark.as_slice(), now.plus_days(AUTHORITY_DAYS), entropy, now)
@@ -417,12 +416,7 @@ impl<K: SigningKey> Authority<K> {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<IssuedCertificate, AuthorityError> {
-        let der = CertificateSigningRequestDer::from(request);
-        // This also verifies the signature of the request, which proves that the sender has the
-        // private key.
-        let request =
-            CertificateSigningRequestParams::from_der(&der).map_err(AuthorityError::Request)?;
-        self.certify(&request.public_key, subject, hosts, not_after, entropy, now)
+        self.certify(&verified_key(request)?, subject, hosts, not_after, entropy, now)
     }
 
     pub(crate) fn certify(

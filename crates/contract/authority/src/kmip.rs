@@ -10,7 +10,7 @@ use rcgen::{
 };
 
 use crate::authority::{authority_params, date, distinguished_name, random_serial};
-use crate::{Authority, AuthorityError, CERTIFICATE_BACKDATED_MS};
+use crate::{Authority, AuthorityError, CERTIFICATE_BACKDATED_MS, RequestError};
 
 /// Lifetime of the authority's certificate. It outlasts the longest certificate that the authority
 /// issues in its first ten years.
@@ -49,7 +49,7 @@ impl<K: SigningKey> Authority<K> {
         entropy: &dyn Entropy,
         now: Timestamp,
     ) -> Result<Vec<u8>, AuthorityError> {
-        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(AuthorityError::Request)?;
+        let key = SubjectPublicKeyInfo::from_der(public_key).map_err(|_| RequestError::KeyType)?;
         let (name, hosts, usage) = match holder {
             KmipHolder::Port(hosts) => (
                 hosts.first().map_or("", String::as_str),

@@ -28,5 +28,7 @@ pub use authority::{
 pub use identity::{Issuer, NODE_URN, REGION_URN, SNAPSHOT_URN, Subject, fingerprint, subject_of};
 pub use kmip::KmipHolder;
 pub use public_key::{Registered, is_serial_of, is_usable_key};
-pub use request::{requested_key, requested_key_sha256, signing_request, signing_request_for};
+pub use request::{
+    RequestError, requested_key, requested_key_sha256, signing_request, signing_request_for,
+};
 pub use succession::{is_authority_of, succession_chain};

@@ -1,9 +1,40 @@
 //! Signing requests (PKCS #10, RFC 2986).
 
-use rcgen::{CertificateParams, CertificateSigningRequestParams, KeyPair, PublicKeyData};
-use rustls_pki_types::{CertificateSigningRequestDer, PrivatePkcs8KeyDer};
+use std::ops::RangeInclusive;
 
-use crate::AuthorityError;
+use rcgen::{CertificateParams, KeyPair, PublicKeyData, SubjectPublicKeyInfo};
+use rustls_pki_types::PrivatePkcs8KeyDer;
+use x509_parser::oid_registry::OID_PKCS1_RSASSAPSS;
+use x509_parser::prelude::{FromDer, X509CertificationRequest, X509Error};
+use x509_parser::public_key::PublicKey;
+
+use crate::{AuthorityError, is_usable_key};
+
+/// The sizes of the RSA moduli whose signatures a TLS handshake accepts.
+const RSA_BYTES: RangeInclusive<usize> = 256..=1024;
+
+/// Why a signing request gets no certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+pub enum RequestError {
+    /// It is no signing request.
+    #[error("is not a PKCS #10 request in DER: create one with `openssl req -new`")]
+    Malformed,
+    /// No TLS handshake would accept its key.
+    #[error(
+        "has a type of key that Keyward does not accept: use P-256 or P-384 (named and \
+         uncompressed), Ed25519, or RSA with 2048 to 8192 bits"
+    )]
+    KeyType,
+    /// Its signature cannot be checked.
+    #[error(
+        "is signed with an algorithm that Keyward cannot verify: sign it with SHA-256 or \
+         SHA-384, and for RSA with PKCS #1 v1.5"
+    )]
+    SignatureAlgorithm,
+    /// It was changed, or not signed with its own key.
+    #[error("has a signature that does not match its key: create the request again")]
+    Signature,
+}
 
 /// The object identifier `id-ecPublicKey`, DER (RFC 5480, section 2.1.1).
 const EC_PUBLIC_KEY: &[u8] = &[0x06, 0x07, 0x2a, 0x86, 0x48, 0xce, 0x3d, 0x02, 0x01];
@@ -52,8 +83,29 @@ pub fn requested_key_sha256(request: &[u8]) -> Result<String, AuthorityError> {
 
 /// Returns the public key (SubjectPublicKeyInfo, DER) of a signing request whose signature is valid.
 pub fn requested_key(request: &[u8]) -> Result<Vec<u8>, AuthorityError> {
-    let request = CertificateSigningRequestDer::from(request);
-    let request =
-        CertificateSigningRequestParams::from_der(&request).map_err(AuthorityError::Request)?;
-    Ok(request.public_key.subject_public_key_info())
+    Ok(verified_key(request)?.subject_public_key_info())
+}
+
+/// Returns the key of a request whose signature proves that the sender has the private key. The
+/// subject and the extensions are not read, so none of them can make a request fail.
+pub(crate) fn verified_key(request: &[u8]) -> Result<SubjectPublicKeyInfo, RequestError> {
+    let (_, request) =
+        X509CertificationRequest::from_der(request).map_err(|_| RequestError::Malformed)?;
+    let key = &request.certification_request_info.subject_pki;
+    let is_usable = match key.parsed() {
+        Ok(PublicKey::RSA(rsa)) => {
+            RSA_BYTES.contains(&rsa.modulus.strip_prefix(&[0]).unwrap_or(rsa.modulus).len())
+        }
+        _ => is_usable_key(key.raw),
+    };
+    if !is_usable {
+        return Err(RequestError::KeyType);
+    }
+    // PSS is verified only with a salt as long as the hash, and OpenSSL's default is longer.
+    let is_pss = request.signature_algorithm.algorithm == OID_PKCS1_RSASSAPSS;
+    match request.verify_signature() {
+        Ok(()) => SubjectPublicKeyInfo::from_der(key.raw).map_err(|_| RequestError::KeyType),
+        Err(X509Error::SignatureVerificationError) if !is_pss => Err(RequestError::Signature),
+        Err(_) => Err(RequestError::SignatureAlgorithm),
+    }
 }

@@ -90,8 +90,7 @@ fn read_request(path: &Path) -> Result<Vec<u8>, Failure> {
             .next("its holder makes one with `keyward certificate request --out PREFIX`")
     };
     let der = Input::file(path, Kind::PEM)?.signing_request().map_err(|e| invalid(e.detail()))?;
-    requested_key_sha256(&der)
-        .map_err(|_| invalid("it cannot be parsed, or its signature is wrong".to_owned()))?;
+    requested_key_sha256(&der).map_err(|error| invalid(error.to_string()))?;
     Ok(der)
 }
 
