@@ -117,7 +117,9 @@ class TestChains:
         assert not any(map(works, clients)) and works(other)
 
     def test_removing_the_outside_authority(self, dev, operator, regions):
-        user, name = dev.user(allow("*")), new_name()
+        user, name = operator.person(new_name()), new_name()
+        operator(f"principal create {user.arn} --kind user --outside")
+        dev.set_policy(user.arn, allow("*"))
         new_key = ["openssl", "req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"]
         run(*new_key, "-subj", "/CN=ca", "-keyout", "outside.key", "-out", "outside.pem", cwd=regions.data)
         run(

@@ -34,8 +34,8 @@ def new_authority(person):
     return name, hashlib.sha256(openssl(person, f"x509 -in {name}.pem -outform DER")).hexdigest()
 
 
-def certify(person, authority, arn):
-    """Returns an operator with a certificate of an outside authority."""
+def outside_certificate(person, authority, arn):
+    """Returns a caller with a certificate of an outside authority."""
     name = new_name()
     openssl(
         person,
@@ -44,9 +44,15 @@ def certify(person, authority, arn):
         f"-addext subjectAltName=URI:{arn} -addext basicConstraints=critical,CA:FALSE "
         "-addext extendedKeyUsage=clientAuth",
     )
-    # A node's TLS learns of a new authority a moment after the change.
-    wait_until(lambda: person.person(name).run("cluster status", status=None).returncode == 0)
     return person.person(name)
+
+
+def certify(person, authority, arn):
+    """Returns an operator with a certificate of an outside authority, once the Region accepts it."""
+    operator = outside_certificate(person, authority, arn)
+    # A node's TLS learns of a new authority a moment after the change.
+    wait_until(lambda: operator.run("cluster status", status=None).returncode == 0)
+    return operator
 
 
 def approved(requester, approver, *command):
@@ -218,8 +224,11 @@ def test_an_outside_authority_counts_as_the_operator_who_added_it(first, rule):
     second = rule()
     approved(first, second, f"authority add {late}.pem")
     approved(first, second, f"principal create {IAM}:user/{name} --kind operator --outside")
-    for authority, arn in itertools.product([early, late], [second.arn, f"{IAM}:user/{name}"]):
-        assert SAME_PERSON in certify(first, authority, arn).fails("approval approve", first.asks("approval off"))
+    for authority in [early, late]:
+        puppet = certify(first, authority, f"{IAM}:user/{name}")
+        assert SAME_PERSON in puppet.fails("approval approve", first.asks("approval off"))
+        forged = outside_certificate(first, authority, second.arn)
+        assert "was not created for one" in forged.fails("approval approve", first.asks("approval off"))
 
 
 def test_removing_an_authority_does_not_lock_out_another_operator(first, rule):

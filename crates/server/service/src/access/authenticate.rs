@@ -240,18 +240,24 @@ fn home_by_outside_authority(
     arn: &PrincipalArn,
     authority: &Fingerprint,
 ) -> Result<HomeId, KmsError> {
-    let homes =
-        state.authorities_of(authority).filter(|row| state.trusts(row)).map(|row| row.home_id);
+    let rows = state.authorities_of(authority).filter(|row| state.trusts(row));
     let precedence = |home: &HomeId| {
         let (is_own, counts) = (*home == state.region_id(), state.counts_for(home, arn.account()));
         state.principal_of(home, arn).map(|one| (is_own, counts, one.is_disabled()))
     };
-    homes.max_by_key(precedence).ok_or_else(|| {
+    let row = rows.max_by_key(|row| precedence(&row.home_id)).ok_or_else(|| {
         reject(format!(
             "the authority that issued the certificate of {arn} is no longer trusted (`keyward \
              authority list`)"
         ))
-    })
+    })?;
+    if state.principal_of(&row.home_id, arn).is_some_and(|one| !row.certifies(one)) {
+        return Err(reject(format!(
+            "an outside authority issued this certificate, and {arn} was not created for one: use \
+             a certificate of the Region, or a principal from `keyward principal create --outside`"
+        )));
+    }
+    Ok(row.home_id)
 }
 
 #[cfg(test)]

@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use keyward_model::{AccountId, PrincipalArn, Timestamp};
-use keyward_state::{BoundPolicy, Key, Principal, PrincipalKinds, State};
+use keyward_state::{BoundPolicy, Certifier, Key, Principal, PrincipalKinds, State};
 
 use super::policies::Analysis;
 use crate::access::authenticate::Identity;
@@ -28,6 +28,7 @@ pub(super) fn stranger(state: &State) -> Option<Principal> {
         certificates: BTreeMap::new(),
         feed_index: 0,
         changed_at: Timestamp(0),
+        certifier: Certifier::Region,
     })
 }
 

@@ -81,10 +81,12 @@ impl Tx<'_, CertificatesPart> {
                 feed_index: 0,
                 changed_at: self.now,
                 holders: AuthorityHolders::default(),
+                is_limited: false,
             },
             |known| OutsideAuthority::clone(&known),
         );
         row.removal_counts.values_mut().for_each(|count| count.lifted = count.total);
+        row.is_limited = self.state.version() >= RegionVersion::OUTSIDE_PRINCIPALS;
         // Whoever added it before still has what they had, and nobody is separate from them.
         let added_by = row.holders.added_by.with(added_by.iter());
         row.holders = AuthorityHolders { added_by, ..AuthorityHolders::default() };
@@ -134,6 +136,7 @@ impl Tx<'_, CertificatesPart> {
         );
         if from_home {
             row.created = update.created;
+            row.is_limited |= update.is_limited;
         }
         if known.as_ref() != Some(&row) {
             self.publish_authority(row);

@@ -11,7 +11,7 @@ use crate::certificates::families::CertificateFamiliesTable;
 use crate::identities::built_in::policies_of_kinds;
 use crate::identities::entity::Entity;
 use crate::identities::holders::Holders;
-use crate::identities::rows::{CertificateRecord, Principal, PrincipalKinds};
+use crate::identities::rows::{CertificateRecord, Certifier, Principal, PrincipalKinds};
 use crate::identities::service_scope::ServiceScope;
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
@@ -150,8 +150,7 @@ impl Tx<'_, CertificatesPart> {
     ) -> Outcome {
         if self.state.is_deleted(&self.state.region_id(), arn) && !kinds.is_local() {
             self.identities().insert_entity(Entity::of_principal(arn, policies_of_kinds(kinds)))?;
-            return certificate
-                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
+            return self.give_first_credential(arn, certificate);
         }
         if self.state.principal(arn).is_some() {
             return Err(KmsError::new(
@@ -172,9 +171,9 @@ impl Tx<'_, CertificatesPart> {
                 service_scope: Some(ServiceScope::default()),
                 ..service
             })?;
-            return certificate
-                .map_or(DONE, |(serial, end)| self.add_certificate(arn, serial, *end));
+            return self.give_first_credential(arn, certificate);
         }
+        let certifier = if certificate.is_some() { Certifier::Region } else { Certifier::Outside };
         let certificates = certificate
             .map(|(serial, not_after)| (serial.clone(), CertificateRecord::first(*not_after)))
             .into_iter()
@@ -187,8 +186,26 @@ impl Tx<'_, CertificatesPart> {
             certificates,
             feed_index: 0,
             changed_at: self.now,
+            certifier: certifier.stored_at(self.state.version()),
         };
         self.identities().publish_principal(principal);
+        DONE
+    }
+
+    /// Gives the principal of a new entity its certificate, or else leaves it to outside authorities.
+    fn give_first_credential(
+        &mut self,
+        arn: &PrincipalArn,
+        certificate: Option<&(Vec<u8>, Timestamp)>,
+    ) -> Outcome {
+        if let Some((serial, not_after)) = certificate {
+            return self.add_certificate(arn, serial, *not_after);
+        }
+        if self.state.version() >= RegionVersion::OUTSIDE_PRINCIPALS {
+            let principal = self.state.known_principal(arn)?;
+            let principal = Principal { certifier: Certifier::Outside, ..principal };
+            self.identities().publish_principal(principal);
+        }
         DONE
     }
 }

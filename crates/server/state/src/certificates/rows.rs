@@ -9,7 +9,7 @@ use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
 use crate::identities::holders::Holders;
-use crate::identities::rows::{DisableCount, is_disabled};
+use crate::identities::rows::{Certifier, DisableCount, Principal, PrincipalKinds, is_disabled};
 use crate::ids::{Fingerprint, HomeId};
 use crate::tables::{encoded, meta_row, table};
 
@@ -38,6 +38,9 @@ pub struct OutsideAuthority {
     /// Who could hold its certificates.
     #[serde(with = "crate::codec::Since::<5>")]
     pub holders: AuthorityHolders,
+    /// Whether it was last added after its Region began to store each principal's [`Certifier`].
+    #[serde(with = "crate::codec::Since::<19>")]
+    pub is_limited: bool,
 }
 
 table! {
@@ -55,6 +58,20 @@ impl OutsideAuthority {
     #[must_use]
     pub fn is_trusted(&self) -> bool {
         !is_disabled(&self.removal_counts)
+    }
+
+    /// Whether the authority's certificates identify this principal of its home Region.
+    #[must_use]
+    pub fn certifies(&self, principal: &Principal) -> bool {
+        match principal.certifier {
+            Certifier::Outside => true,
+            Certifier::Region => false,
+            // Only an operator's request without a signing request leaves kinds and no certificate.
+            Certifier::Unrecorded if self.is_limited => {
+                principal.certificates.is_empty() && principal.kinds != PrincipalKinds::default()
+            }
+            Certifier::Unrecorded => true,
+        }
     }
 }
 

@@ -56,7 +56,8 @@ pub use self::oidc_provider::{OidcProvider, ProviderChange};
 pub use self::policy_change::PolicyChange;
 pub use self::queries::ListedPrincipal;
 pub use self::rows::{
-    AccessKey, CertificateRecord, DisableCount, ForeignPrincipal, Principal, PrincipalKinds,
+    AccessKey, CertificateRecord, Certifier, DisableCount, ForeignPrincipal, Principal,
+    PrincipalKinds,
 };
 pub use self::service_scope::ServiceScope;
 pub use self::session::{EXPIRED_SESSION_KEPT_MS, NewSession, PrincipalRef, Session, SessionKind};

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_model::lineage::HistoryId;
-use keyward_model::{PrincipalArn, Region, Timestamp};
+use keyward_model::{PrincipalArn, Region, RegionVersion, Timestamp};
 use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
@@ -64,6 +64,28 @@ pub struct Principal {
     pub feed_index: u64,
     /// When the principal last changed.
     pub changed_at: Timestamp,
+    /// Whose certificates the principal was created for.
+    #[serde(with = "crate::codec::Since::<19>")]
+    pub certifier: Certifier,
+}
+
+/// Whose certificates a principal was created for.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Certifier {
+    /// The principal was created before a Region stored this.
+    #[default]
+    Unrecorded,
+    /// Only those of its Region's authority.
+    Region,
+    /// Also those of its Region's outside authorities.
+    Outside,
+}
+
+impl Certifier {
+    /// Returns what a Region of this version stores.
+    pub(crate) fn stored_at(self, version: RegionVersion) -> Self {
+        if version >= RegionVersion::OUTSIDE_PRINCIPALS { self } else { Self::Unrecorded }
+    }
 }
 
 table! {

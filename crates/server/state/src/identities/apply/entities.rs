@@ -16,7 +16,7 @@ use crate::identities::built_in::BUILT_IN_PREFIX;
 use crate::identities::document::Document;
 use crate::identities::entity::{EntitiesTable, Entity, EntityChange, REGION_ENTITY_BYTES_MAX};
 use crate::identities::oidc_provider::PROVIDERS_PER_ACCOUNT_MAX;
-use crate::identities::rows::{Principal, PrincipalKinds};
+use crate::identities::rows::{Certifier, Principal, PrincipalKinds};
 use crate::outcome::{DONE, Outcome, Reply};
 use crate::tx::Tx;
 
@@ -168,6 +168,7 @@ impl Tx<'_, IdentitiesPart> {
             certificates,
             feed_index: 0,
             changed_at: created,
+            certifier: Certifier::Region.stored_at(self.state.version()),
         });
         DONE
     }

@@ -272,6 +272,7 @@ impl Tx<'_, IdentitiesPart> {
         let certificates = &mut known.certificates;
         if home.is_some() {
             known.kinds = update.kinds;
+            known.certifier = update.certifier;
             known.created = update.created;
             if certificates.len() >= CERTIFICATES_PER_PRINCIPAL_MAX {
                 certificates.retain(|serial, record| {
