@@ -745,7 +745,7 @@ impl<E: NodeEnv> Node<E> {
             fence: cell.fence(),
             clock_offsets_ms: self
                 .leader_clocks()
-                .map(|clocks| self.time.offsets(&clocks).into_iter().collect())
+                .map(|clocks| self.time.errors(&clocks).into_iter().collect())
                 .unwrap_or_default(),
             purged: self.log.purged_deletions(),
             version: env!("CARGO_PKG_VERSION").to_owned(),

@@ -270,6 +270,21 @@ impl RegionTime {
         nodes.filter_map(|node| Some((node, inner.clock(clocks, node)? - median))).collect()
     }
 
+    /// Returns how far each node's clock is off, for people. That is its offset from the median,
+    /// unless no majority agrees: the median of two clocks is the earlier one, even if it is the
+    /// wrong one. Then the clock counts that is nearest to this term's anchor, continued by the boot clock.
+    pub(crate) fn errors(&self, clocks: &LeaderClocks) -> BTreeMap<NodeId, i64> {
+        let offsets = self.offsets(clocks);
+        if !self.right_clocks(clocks).is_empty() {
+            return offsets;
+        }
+        let inner = self.inner.lock();
+        let (Some(_), Some(median)) = (inner.last, inner.median(clocks)) else { return offsets };
+        let expected = inner.anchor + millis(clocks.now) - median;
+        let nearest = offsets.values().copied().min_by_key(|offset| offset.abs_diff(expected));
+        offsets.into_iter().map(|(node, offset)| (node, offset - nearest.unwrap_or(0))).collect()
+    }
+
     /// Returns the nodes whose clocks are close to the median. Empty unless they are a majority of
     /// the voters: of two clocks that differ, either can be the wrong one.
     pub(crate) fn right_clocks(&self, clocks: &LeaderClocks) -> BTreeSet<NodeId> {
@@ -316,6 +331,20 @@ mod tests {
 
     fn record(time: &RegionTime, term: u64, node: NodeId, wall_ms: i64, now_ms: u64) {
         time.record_clock(leader(term), node, wall_ms, Duration::from_millis(now_ms));
+    }
+
+    #[test]
+    fn of_two_clocks_the_one_that_has_jumped_is_blamed() {
+        for (wrong, jump) in [(1, -HOUR), (1, HOUR), (2, -HOUR), (2, HOUR)] {
+            let time = RegionTime::default();
+            record(&time, 1, 2, YEAR, 0);
+            time.advance(&clocks(1, YEAR, 0), 0);
+            let error = |node| if node == wrong { jump } else { 0 };
+            record(&time, 1, 2, YEAR + 1000 + error(2), 1000);
+            let later = clocks(1, YEAR + 1000 + error(1), 1000);
+            time.advance(&later, 0);
+            assert_eq!(time.errors(&later), BTreeMap::from([(1, error(1)), (2, error(2))]));
+        }
     }
 
     #[test]
