@@ -82,7 +82,8 @@ def test_only_admitted_kinds_of_root_are_added_and_members_keep_their_keys(regio
         found = json.loads(operator("diagnose", "--output=json").stdout)["Findings"]
         return [(one["Result"], one["Detail"]) for one in found if one["Check"] == "roots"]
 
-    assert "no kind of root: use file, passphrase" in operator("root", "admit", "hsm").stderr
+    misspelled = operator("root", "admit", "hsm")
+    assert misspelled.returncode == 2 and "no kind of root: use file, passphrase" in misspelled.stderr
     listed = region.operator("root", "admit", "pkcs11", "passphrase")
     assert listed["AdmittedKinds"] == ["passphrase", "pkcs11"]
     assert [root["Admitted"] for root in listed["Roots"]] == [False] * 3

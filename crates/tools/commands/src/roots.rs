@@ -138,7 +138,7 @@ impl RootCall {
             Self::Admit { kinds, all: _ } => {
                 // Nobody should have to approve a misspelled kind.
                 keyward_model::root_kinds::check_names(&kinds)
-                    .map_err(|error| Failure::new(error.message.to_string()))?;
+                    .map_err(|error| Failure::usage(error.message.to_string()))?;
                 let client = connect.operator()?;
                 client.call(v1::SetRootKindsRequest { kinds }).await?;
                 print_roots(format, &roots(&client).await?);
