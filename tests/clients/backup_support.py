@@ -9,7 +9,7 @@ import shutil
 import subprocess
 import uuid
 import zlib
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from environment import without_settings
@@ -43,10 +43,19 @@ def with_old_records(file: bytes) -> bytes:
     return gzip.compress(b"\n".join([header, *records, b""]))
 
 
+def ensure_recovery_key(keyward: Callable[..., str], directory: pathlib.Path) -> None:
+    """Gives a Region a recovery key if it has none. `keyward` runs a command of its operator."""
+    if json.loads(keyward("recovery-key", "show", "--output", "json"))["Fingerprint"] is None:
+        keyward("recovery-key", "create", directory / "first-recovery.key")
+        keyward("recovery-key", "set", directory / "first-recovery.key.pub")
+
+
 class Job:
     """A new backup identity, with its files in a directory. It has none of the Region's other credentials."""
 
-    def __init__(self, regions: Regions, directory: pathlib.Path) -> None:
+    def __init__(self, regions: Regions, directory: pathlib.Path, needs_recovery_key: bool = True) -> None:
+        if needs_recovery_key:
+            ensure_recovery_key(regions.keyward, directory)
         self.binary, self.directory = regions.binary, directory
         self.arn = f"arn:aws:iam::{ACCOUNT}:user/backup-{uuid.uuid4().hex[:8]}"
         self.store = directory / "store"

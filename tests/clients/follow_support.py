@@ -17,7 +17,7 @@ NUMBERS = itertools.count()
 class Protected(Site):
     def __init__(self, regions, directory):
         super().__init__(regions, REGION)
-        self.directory, self.job = directory, Job(regions, directory)
+        self.directory, self.job = directory, Job(regions, directory, needs_recovery_key=False)
         self.recovery_key = self.new_recovery_key()
         self(f"principal create {self.person('app').arn} --kind administrator --kind user --out {directory}/app")
 

@@ -65,7 +65,7 @@ def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(bi
     with protected(binary, tmp_path) as site:
         key, last = site.new_key(), os.path.basename(site.job("run")["Snapshot"])
         site("recovery-key remove")
-        site.job("run")
+        assert "no recovery key" in site.job.fails("run")
     assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
     restored = plan(site, "backup", "restore", "--snapshot-name", last)
     # Its domain key opens the later snapshot too.
@@ -79,7 +79,7 @@ def test_a_loss_while_secrets_are_replaced_names_a_snapshot_that_restores(binary
         last, authority = os.path.basename(site.job("run")["Snapshot"]), site("cluster ca")
         site.run("secrets replace --yes", status=None)
         wait_until(lambda: site("cluster ca") != authority)
-        site.job("run", "--keep-snapshots=1")
+        assert "no recovery key" in site.job.fails("run", "--keep-snapshots=1")
     assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
     with site.restored(f"--snapshot-name {last}") as (_, app):
         assert decrypts(app, blob)

@@ -12,7 +12,7 @@ import urllib.request
 
 import grpc
 import pytest
-from backup_support import Job, shifted_clock, with_old_records
+from backup_support import Job, ensure_recovery_key, shifted_clock, with_old_records
 from parity import actions
 from processes import Process
 from stubs import access_messages, access_services, channels
@@ -75,7 +75,7 @@ def audit_files(job):
 
 def test_each_run_adds_a_snapshot_and_exactly_the_new_records(regions, job):
     first = job("run")
-    assert first["RecoveryKey"] is False and "no recovery key" in first["Warnings"][0]
+    assert (first["RecoveryKey"], first["Warnings"]) == (True, [])
     key = json.loads(regions.keyward("key", "create", "--output", "json"))["KeyId"]
     second = job("run")
     copied = records(job.store / "audit/node-1")
@@ -95,6 +95,19 @@ def test_each_run_adds_a_snapshot_and_exactly_the_new_records(regions, job):
     )
     found = job.call("audit", "query", "--directory", "trails/node-1", "--key-id", key)
     assert [json.loads(line)["eventName"] for line in found.stdout.splitlines()] == ["CreateKey"]
+
+
+def test_a_backup_fails_until_a_recovery_key_opens_it(binary, tmp_path):
+    with Regions(binary, names=[REGION]) as regions:
+        job = Job(regions, tmp_path, needs_recovery_key=False)
+        for _ in range(2):
+            assert "keyward recovery-key create" in job.fails("run", "--keep-snapshots", 1)
+            assert "keyward recovery-key create" in job.fails("verify")
+        assert len(job.snapshots()) == 1
+        ensure_recovery_key(regions.keyward, tmp_path)
+        job.fails("verify")
+        job("run")
+        job("verify")
 
 
 def test_a_backup_identity_is_denied_every_other_rpc_and_every_action(job):
@@ -339,8 +352,6 @@ def test_a_run_renews_a_certificate_that_is_due_even_if_the_store_fails(job, tmp
 def test_the_trail_outlives_its_node_and_a_node_that_is_down_stops_nothing_else(binary, tmp_path):
     with Regions(binary, "--nodes", "3", names=[REGION]) as regions:
         job = Job(regions, tmp_path)
-        regions.keyward("recovery-key", "create", tmp_path / "recovery.key")
-        regions.keyward("recovery-key", "set", tmp_path / "recovery.key.pub")
         job("run")
         assert set(job.trails()) == {"node-1", "node-2", "node-3"}
         for node in [1, 2, 3]:

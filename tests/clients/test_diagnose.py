@@ -53,7 +53,8 @@ def test_each_flaw_is_found_until_it_is_repaired(regions, tmp_path):
     job = tmp_path / "job"
     regions.keyward("principal", "create", USER + "job", "--kind", "backup", "--out", job)
     back_up = ["backup", "run", "--to", tmp_path / "store", "--cert", f"{job}.pem", "--key", f"{job}.key"]
-    regions.keyward(*back_up)
+    with pytest.raises(AssertionError, match="no recovery key opens it"):
+        regions.keyward(*back_up)
     regions.keyward("recovery-key", "create", tmp_path / "recovery.key")
     regions.keyward("recovery-key", "set", tmp_path / "recovery.key.pub")
     assert findings(regions, "recovery-key").startswith("ok")

@@ -6,6 +6,7 @@ import os
 import subprocess
 
 import pytest
+from backup_support import ensure_recovery_key
 from production import Node, Region
 from support import ACCOUNT, TIMEOUT_SECONDS, run, wait_until
 
@@ -37,6 +38,7 @@ def add_node(region, number):
 def test_an_operator_and_a_job_reach_the_region_after_all_machines_were_replaced(region):
     arn = f"arn:aws:iam::{ACCOUNT}:user/job"
     region.operator("principal", "create", arn, "--kind", "backup", "--out", region.directory / "job")
+    ensure_recovery_key(region.operator_text, region.directory)
     first = region.nodes[0].address
 
     def both_work():

@@ -417,8 +417,8 @@ def test_many_keys_are_tested_in_pages_with_a_root_that_has_replaced_the_first(b
             list(pool.map(lambda _: kms.create_key(), range(keys)))
         first = re.search(r"file:\w+", regions.keyward("root", "list"))[0]
         regions.keyward("root", "rotate", "1", first, "file", "--path", tmp_path / "second.key")
-        job = Job(regions, tmp_path)
-        job("run")
+        job = Job(regions, tmp_path, needs_recovery_key=False)
+        job.fails("run")
         report, _ = rehearse("--from", job.store, "--config", next((regions.data / REGION).glob("*/keyward.toml")))
     assert (report["Keys"], report["MaterialsPassed"]) == (keys, keys)
     assert "no recovery key" in report["Warnings"][0]

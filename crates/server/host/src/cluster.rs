@@ -34,7 +34,7 @@ use crate::backup::survivor::RecoverWithStore;
 pub enum ClusterCommand {
     /// Create a Region on this machine, with its authority, first operator and first node
     #[command(after_help = "Example:\n  keyward cluster init --region eu-west-1 --address \
-                            kms-1.example.com:7100")]
+                            kms-1.example.com:7100 --recovery-key /media/safe/recovery.key")]
     Init(InitArgs),
     /// Create the secret and the keys with which nodes found a Region by themselves
     #[command(after_help = "Example:\n  keyward cluster prepare region-files")]

@@ -20,13 +20,6 @@ pub async fn record(
     report: &mut Report,
 ) -> Result<Option<i64>, Failure> {
     let Stored { name, header, bytes, .. } = stored;
-    if !header.has_recovery_key() {
-        report.warnings.push(
-            "the Region has no recovery key, so this snapshot is useless once the nodes' roots are \
-             lost: see `keyward recovery-key --help`"
-                .to_owned(),
-        );
-    }
     if header.region_version() < RegionVersion::RECOVERY_KEYS {
         let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
         report.warnings.push(warning.to_owned());

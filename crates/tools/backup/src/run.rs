@@ -63,6 +63,10 @@ fn parse_interval(text: &str) -> Result<Duration, String> {
     allowed.contains(&interval).then_some(interval).ok_or("it must be from 1s to 7d".to_owned())
 }
 
+/// Why a snapshot is no backup, and the fix.
+pub const NO_RECOVERY_KEY: &str = "no recovery key opens it, so it is lost with the nodes' roots: run \
+     `keyward recovery-key create FILE` and `keyward recovery-key set FILE.pub`, and back up again";
+
 /// What a run has done.
 #[derive(Default)]
 pub struct Report {
@@ -242,6 +246,10 @@ pub async fn run_once(
             args.interval(),
         );
         report.note("the retention was not recorded", recorded.await);
+    }
+    // Comes last, so that the store is still kept in order.
+    if stored.is_some_and(|stored| !stored.header.has_recovery_key()) {
+        report.problems.push(format!("the snapshot is stored, but {NO_RECOVERY_KEY}"));
     }
     report.print(connect, &store)
 }

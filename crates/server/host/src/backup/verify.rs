@@ -7,6 +7,7 @@ use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
 use keyward_backup::catalog::{Snapshot, Trust};
 use keyward_backup::layout::{TrailName, newest_trail};
 use keyward_backup::manifest::{Manifest, TrailRecord};
+use keyward_backup::run::NO_RECOVERY_KEY;
 use keyward_backup::signed_heads::Witnesses;
 use keyward_backup::store::{Object, Store, file_failure, is_archived};
 use keyward_backup::{parts, snapshots};
@@ -170,11 +171,14 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         }
         errln!("warning: {why}");
     }
-    if findings.is_empty() {
-        return Ok(());
+    if !findings.is_empty() {
+        return Err(Failure::new(format!("the backups are not intact: {}", findings.join("; ")))
+            .next("see docs/operate/backups.md#verify"));
     }
-    Err(Failure::new(format!("the backups are not intact: {}", findings.join("; ")))
-        .next("see docs/operate/backups.md#verify"))
+    if newest.is_some_and(|header| !header.has_recovery_key()) {
+        return Err(Failure::new(format!("the newest snapshot is intact, but {NO_RECOVERY_KEY}")));
+    }
+    Ok(())
 }
 
 /// `signed` has the signer, and whether the recovery key opens the snapshot.
