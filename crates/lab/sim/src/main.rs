@@ -45,6 +45,8 @@ mod web_identity_callers;
 use std::future::Future;
 use std::time::Duration;
 
+// Gives `cargo run -p keyward-sim` the libraries that the tests have built.
+use keyward_features as _;
 use openraft_rt::AsyncRuntime;
 
 use counters::Counters;

@@ -178,7 +178,7 @@ mod tests {
             (listener.local_addr().unwrap().port(), Arc::new(Mutex::new(Vec::new())));
         let requests = Arc::clone(&seen);
         RealEnv.spawn(async move {
-            for number in 1.. {
+            for number in 1..=u32::MAX {
                 let mut lines = BufReader::new(listener.accept().await.unwrap().0).lines();
                 while let Ok(Some(line)) = lines.next_line().await {
                     seen.lock().extend(line.starts_with("GET").then_some(number));

@@ -1,5 +1,7 @@
 //! Keys and principals that a bench creates for its load, and cleans up at its end.
 
+#![expect(clippy::result_large_err, reason = "the errors are those of `keyward_load`")]
+
 use futures_util::{StreamExt, stream};
 use keyward_api::actions::{Takes, calls, parameters as p};
 use keyward_client::{Client, ClientConfig};
