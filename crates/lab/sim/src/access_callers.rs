@@ -37,6 +37,7 @@ const ALLOW_ENCRYPT: &str =
 pub enum AccessChange {
     Key(Box<Request>),
     Action(Arc<Caller>, ActionRequest),
+    CreateOutsideUser { arn: String },
     CreateAccessKey { principal: String },
     EndSession { id: String },
 }
@@ -87,6 +88,14 @@ impl AccessChange {
                             .unwrap_or_default()
                             .to_owned()
                     })
+                }
+                Self::CreateOutsideUser { arn } => {
+                    let kinds = ["user".to_owned()];
+                    kms.operate("CreatePrincipal", &operator(), timeout, |call| {
+                        kms.identities.create_principal(call, &arn, &kinds, None, None)
+                    })
+                    .await
+                    .map(|_| String::new())
                 }
                 Self::CreateAccessKey { principal } => {
                     let scope = AccessKeyScope::Local;
@@ -154,8 +163,12 @@ impl Permission {
             AccessChange::allow_encrypt("PutRolePolicy", role).set_up(sim).await?;
             access_caller(&format!("role/{name}"))
         } else {
-            AccessChange::iam("CreateUser", &[user]).set_up(sim).await?;
-            access_caller(&format!("user/{name}"))
+            let caller = access_caller(&format!("user/{name}"));
+            let arn = caller.principal.to_string();
+            AccessChange::CreateOutsideUser { arn }.set_up(sim).await?;
+            let policy = ("PolicyArn", "arn:aws:iam::aws:policy/KeywardKeyUser");
+            AccessChange::iam("DetachUserPolicy", &[user, policy]).set_up(sim).await?;
+            caller
         };
         if kind == AccessKind::KeyPolicy {
             // A late PutKeyPolicy must not replace the policy of the next principal.

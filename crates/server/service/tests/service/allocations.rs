@@ -25,7 +25,7 @@ use keyward_oidc::mint::{Signer, claims, key_set};
 use keyward_service::{Call, Caller, Kms, Pipeline, Trace};
 use keyward_usage::Hour;
 
-use crate::authorization::act;
+use crate::authorization::{act, create_user};
 use crate::common::{BUSY, OPERATOR, TIMEOUT, USER, caller, region_of_one};
 
 /// Minimum number of measured calls of each kind.
@@ -199,9 +199,9 @@ async fn a_call_allocates_its_response_and_two_more() {
         "Effect": "Allow", "Action": "kms:*", "Resource": "*",
         "Condition": {"ForAnyValue:StringLike": {"kms:ResourceAliases": "alias/${aws:username}"}}}}"#;
     let (name, group) = (("UserName", "grantee"), ("GroupName", "team"));
+    create_user(&kms, name.1).await;
     for (action, parameters) in [
-        ("CreateUser", &[name][..]),
-        ("CreateGroup", &[group]),
+        ("CreateGroup", &[group][..]),
         ("AddUserToGroup", &[name, group]),
         ("PutGroupPolicy", &[group, ("PolicyName", "own"), ("PolicyDocument", policy)]),
     ] {

@@ -25,8 +25,23 @@ pub fn principal(kms: &Service, arn: &str) -> Arc<Caller> {
             Issuer::Registered,
         ));
     }
+    if arn == OPERATOR {
+        return caller(arn, Issuer::Own);
+    }
     let facts = kms.node().state().region.clone().unwrap();
     caller(arn, Issuer::Outside(fingerprint(&facts.ca_certificate)))
+}
+
+/// Creates a user without permissions, for whom [`principal`] has a certificate.
+pub async fn create_user(kms: &Service, name: &str) {
+    let (arn, kinds) = (USER.replace("app", name), ["user".to_owned()]);
+    kms.operate("CreatePrincipal", &principal(kms, OPERATOR), TIMEOUT, |call| {
+        kms.identities.create_principal(call, &arn, &kinds, None, None)
+    })
+    .await
+    .unwrap();
+    let policy = ("PolicyArn", "arn:aws:iam::aws:policy/KeywardKeyUser");
+    act(kms, OPERATOR, "DetachUserPolicy", &[("UserName", name), policy]).await.unwrap();
 }
 
 pub async fn call(
@@ -101,7 +116,7 @@ async fn every_operation_is_open_to_exactly_the_callers_that_it_declares() {
         .await
         .unwrap();
     }
-    act(kms, OPERATOR, "CreateUser", &[("UserName", "nobody")]).await.unwrap();
+    create_user(kms, "nobody").await;
     let public =
         json!(r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"*","Resource":"*"}}"#);
     for operation in Operation::ALL.iter().copied() {

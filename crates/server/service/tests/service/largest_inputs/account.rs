@@ -9,7 +9,7 @@ use keyward_model::ErrorCode;
 use keyward_model::limits::{POLICY_BYTES_MAX, TRUST_POLICY_CHARS_MAX};
 use serde_json::{Value as Json, json};
 
-use crate::authorization::{Service, act, call, members_for_new_key};
+use crate::authorization::{Service, act, call, create_user, members_for_new_key};
 use crate::common::{OPERATOR, USER};
 
 pub const IAM: &str = "arn:aws:iam::111122223333";
@@ -72,7 +72,7 @@ pub async fn fill_account(kms: &Service) -> Json {
     for at in (0..ROLES).rev() {
         let maker = format!("maker{}", at / 500);
         if at % 500 == 499 {
-            patiently(kms, OPERATOR, "CreateUser", &[("UserName", &maker)]).await;
+            create_user(kms, &maker).await;
             patiently(kms, OPERATOR, "AttachUserPolicy", &[("UserName", &maker), everything]).await;
         }
         // The roles that begin a list have enough of the largest policies to fill its page.
