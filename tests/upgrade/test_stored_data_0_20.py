@@ -7,10 +7,13 @@ import shutil
 import tempfile
 
 import pytest
-from stored_objects import PLAINTEXT
+from cryptography import x509
+from cryptography.hazmat.primitives.serialization import load_pem_private_key
+from stored_certificates import write_authority, write_principal_certificate
+from stored_objects import PLAINTEXT, user
 from stored_objects_0_20 import CRASHED_REGION, crashed_nodes, start_all
 from stored_volume_keys import assert_same_volume_keys
-from support import REGION
+from support import REGION, wait_until
 from test_stored_data import NEWEST_VERSION, empty, old
 
 __all__ = ["empty", "old"]
@@ -61,3 +64,29 @@ def test_a_restored_snapshot_has_the_volume_keys(old):
     old.start()
     old.link()
     assert_same_volume_keys(old.eu)
+
+
+def test_an_outside_authority_keeps_its_principals_and_gets_no_others(old):
+    def certifies(issuer, name):
+        write_principal_certificate(old.directory / "caller", user(name), issuer)
+
+        def settled():
+            result = old.eu.run("key", "random", caller="caller")
+            # A node's TLS learns of a new authority a moment after the change.
+            return [result.returncode == 0] if result.returncode == 0 or "created for one" in result.stderr else None
+
+        return wait_until(settled)[0]
+
+    stored = old.directory / REGION / "trusted-authority"
+    subject = x509.load_pem_x509_certificate(stored.with_suffix(".pem").read_bytes()).subject
+    earlier = subject, load_pem_private_key(stored.with_suffix(".key").read_bytes(), None)
+    later = write_authority(old.directory / "later-authority")
+    old.start()
+    old.link()
+    old.eu.approved("cluster", "upgrade", "finalize", "--yes")
+    old.eu.approved("authority", "add", "later-authority.pem")
+    old.eu.approved("principal", "create", user("new"), "--kind", "user", "--out", "new")
+    # The principal `revoked` has certificates of the Region, and `outside` has never had one.
+    names = ["outside", "revoked", "new"]
+    assert [certifies(earlier, name) for name in names] == [True, True, False]
+    assert [certifies(later, name) for name in names] == [True, False, False]
