@@ -91,6 +91,31 @@ def test_locate_pages_and_a_batch_uses_what_it_has_found(client):
     assert [it.result_status for it in kmip.send(request(("get", {}), ("query", {}), **go_on))] == [1, 0]
 
 
+@pytest.mark.parametrize("compression", list(enums.KeyCompressionType)[:2])
+def test_a_key_compression_type_matters_only_for_a_key_pair(client, compression):
+    """pg_tde sends the first type with each AES key."""
+    kmip, key = client.connect(), os.urandom(32)
+    block = {
+        "key_format_type": enums.KeyFormatType.RAW,
+        "key_compression_type": compression,
+        "key_value": {"key_material": key},
+        "cryptographic_algorithm": AES,
+        "cryptographic_length": 256,
+    }
+
+    def register(kind):
+        return kmip("register", minor=0, object_type=enums.ObjectType[kind.upper()], **{kind: {"key_block": block}})
+
+    assert kmip.content(register("symmetric_key").unique_identifier) == key
+    if compression.value == 1:
+        register("public_key")
+    else:
+        with refused("KEY_COMPRESSION_TYPE_NOT_SUPPORTED"):
+            register("public_key")
+
+
+
+
 def test_attributes_keep_their_types_and_instances(client):
     kmip = client.connect()
     object_id = kmip.create(x_count=7, contact_information="desk")

@@ -13,6 +13,8 @@ use crate::{Attribute, AttributeKind, Fields, Item, KmipError, Tag, Value};
 
 /// The Key Format Type of a symmetric key inside a structure.
 pub const FORMAT_TRANSPARENT: i32 = 7;
+/// The Key Compression Type of a point that is not compressed.
+const UNCOMPRESSED: i32 = 1;
 /// The bits of a usage mask that allow making and verifying a MAC.
 const USAGE_MAC: i32 = 0x180;
 /// The RNG Algorithm that names no standard. The operating system supplies the randomness.
@@ -111,7 +113,15 @@ pub fn registration(
             (Some(object.need(Tag::OPAQUE_DATA_TYPE)?), None, object.need(Tag::OPAQUE_DATA_VALUE)?)
         }
         _ => {
-            let (format, content) = read_key_block(object.need(Tag::KEY_BLOCK)?, &mut attributes)?;
+            let block: Fields<'_> = object.need(Tag::KEY_BLOCK)?;
+            // Compression concerns only points on a curve. pg_tde names a type for its AES keys too.
+            if matches!(tag, Tag::PUBLIC_KEY | Tag::PRIVATE_KEY)
+                && block.get::<i32>(Tag::KEY_COMPRESSION_TYPE)?.is_some_and(|it| it != UNCOMPRESSED)
+            {
+                return Err(KeyCompressionTypeNotSupported
+                    .because("Keyward stores no compressed keys: send the key uncompressed"));
+            }
+            let (format, content) = read_key_block(block, &mut attributes)?;
             let data_type = (tag == Tag::SECRET_DATA).then(|| object.need(Tag::SECRET_DATA_TYPE));
             (data_type.transpose()?, Some(format), content)
         }
@@ -133,7 +143,6 @@ fn read_key_block<'a>(
     attributes: &mut Vec<Attribute>,
 ) -> Result<(i32, &'a [u8]), KmipError> {
     block.refuse(Tag::KEY_WRAPPING_DATA, FeatureNotSupported)?;
-    block.refuse(Tag::KEY_COMPRESSION_TYPE, KeyCompressionTypeNotSupported)?;
     let value: Fields<'_> = block.need(Tag::KEY_VALUE)?;
     attributes.extend(Attribute::read_all(value)?);
     for (tag, name) in [
