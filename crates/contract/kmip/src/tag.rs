@@ -104,6 +104,7 @@ tags! {
     IV_LENGTH = 0xcd,
     TAG_LENGTH = 0xce,
     OFFSET_ITEMS = 0xd4,
+    LOCATED_ITEMS = 0xd5,
     CORRELATION_VALUE = 0xd6,
     INIT_INDICATOR = 0xd7,
     FINAL_INDICATOR = 0xd8,

@@ -1,10 +1,10 @@
 //! `keyward kmip import`: a client of another KMIP server. It only reads there, and writes no file.
 
 use std::collections::BTreeSet;
-use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
+use std::{fmt, io};
 
 use clap::Args;
 use keyward_client::Client;
@@ -57,6 +57,41 @@ pub struct ImportArgs {
     /// Only copy these objects [default: all that Locate finds]
     #[arg(long, value_delimiter = ',', value_name = "ID")]
     ids: Vec<String>,
+    /// How many objects the other server has for this client. Needed if Locate cannot show that it has listed all
+    #[arg(long, value_name = "NUMBER", conflicts_with = "ids")]
+    count: Option<usize>,
+}
+
+/// The objects to copy.
+struct Listing {
+    ids: Vec<String>,
+    /// Why the other server may have more.
+    doubt: Option<Doubt>,
+}
+
+/// Why a listing may be incomplete.
+enum Doubt {
+    NoOffsets,
+    OffsetIgnored,
+    OffsetRefused(KmipError),
+    /// The server's Located Items is higher.
+    ServerCounts(usize),
+    /// `--count` differs.
+    UserCounts(usize),
+}
+
+impl fmt::Display for Doubt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self::NoOffsets => f.write_str("before KMIP 1.3, nobody can ask a server for the rest"),
+            Self::OffsetIgnored => {
+                f.write_str("the server ignores Offset Items, which asks for the rest")
+            }
+            Self::OffsetRefused(error) => write!(f, "the request for the rest has failed: {error}"),
+            Self::ServerCounts(count) => write!(f, "the server counts {count} objects"),
+            Self::UserCounts(count) => write!(f, "--count is {count}"),
+        }
+    }
 }
 
 /// A connection to the other server.
@@ -134,25 +169,44 @@ impl Source {
         in_time(&self.address, exchange).await
     }
 
-    /// Returns the ids of all objects. A server can limit its answer, so this asks for more until none is new.
-    async fn locate(&mut self) -> Result<Vec<String>, Failure> {
-        let mut ids = BTreeSet::new();
-        loop {
+    /// Lists the objects. A server can limit its answer without saying so. So only an empty page after the
+    /// last object shows that there are no more, or else the `count` that a person has given.
+    async fn locate(&mut self, count: Option<usize>) -> Result<Listing, Failure> {
+        let (mut ids, mut located) = (BTreeSet::new(), 0);
+        let doubt = loop {
             let known = ids.len();
             let offset =
                 (known > 0).then_some(Item(Tag::OFFSET_ITEMS, Value::Integer(known as i32)));
             let response = self.ask(Operation::Locate, Vec::from_iter(offset)).await?;
-            let found = one_result(&response)
-                .and_then(|it| it.all(Tag::UNIQUE_IDENTIFIER).collect::<Result<Vec<&str>, _>>());
-            let found = found.map_err(|error| {
-                Failure::new(format!("Locate has failed: {error}"))
-                    .next("name the objects with --ids")
-            })?;
-            ids.extend(found.into_iter().map(str::to_owned));
-            if ids.len() == known || self.version < Version(3) {
-                return Ok(Vec::from_iter(ids));
+            let page = one_result(&response).and_then(|it| {
+                let found = it.all(Tag::UNIQUE_IDENTIFIER).collect::<Result<Vec<&str>, _>>()?;
+                Ok((found, it.get::<i32>(Tag::LOCATED_ITEMS)?))
+            });
+            let (found, total) = match page {
+                Ok(page) => page,
+                Err(error) if known > 0 => break Some(Doubt::OffsetRefused(error)),
+                Err(error) => {
+                    return Err(Failure::new(format!("Locate has failed: {error}"))
+                        .next("name the objects with --ids"));
+                }
+            };
+            located = located.max(total.and_then(|it| it.try_into().ok()).unwrap_or(0));
+            if found.is_empty() {
+                break None;
             }
-        }
+            ids.extend(found.into_iter().map(str::to_owned));
+            if self.version < Version(3) {
+                break Some(Doubt::NoOffsets);
+            } else if ids.len() == known {
+                break Some(Doubt::OffsetIgnored);
+            }
+        };
+        let doubt = match count {
+            _ if located > ids.len() => Some(Doubt::ServerCounts(located)),
+            Some(count) => (count != ids.len()).then_some(Doubt::UserCounts(count)),
+            None => doubt,
+        };
+        Ok(Listing { ids: Vec::from_iter(ids), doubt })
     }
 }
 
@@ -235,7 +289,10 @@ impl ImportArgs {
             })
             .await?;
         let mut source = Source::connect(self).await?;
-        let ids = if self.ids.is_empty() { source.locate().await? } else { self.ids.clone() };
+        let Listing { ids, doubt } = match self.ids.is_empty() {
+            true => source.locate(self.count).await?,
+            false => Listing { ids: self.ids.clone(), doubt: None },
+        };
         if ids.is_empty() {
             return Err(Failure::new(format!("{} shows this client no object", self.from))
                 .next("use the certificate of the client that has made them"));
@@ -271,10 +328,23 @@ impl ImportArgs {
         }
         drop(show);
         print_list(format, "Objects", &rows);
-        match failed {
-            0 => Ok(()),
-            _ => Err(Failure::new(format!("{failed} of {} objects were not imported", ids.len()))
+        let failures = format!("{failed} of {} objects were not imported", ids.len());
+        match doubt {
+            None if failed == 0 => Ok(()),
+            None => Err(Failure::new(failures)
                 .next("keep the other server until you have all that you need")),
+            Some(doubt) => {
+                let also = if failed > 0 { format!(". Also, {failures}") } else { String::new() };
+                Err(Failure::new(format!(
+                    "the import may be incomplete: {} has listed {} objects, but {doubt}{also}",
+                    self.from,
+                    ids.len()
+                ))
+                .next(
+                    "keep the other server, and count this client's objects with its own tools. Pass \
+                     that number as --count, or copy the missing objects with --ids",
+                ))
+            }
         }
     }
 }
