@@ -4,6 +4,7 @@ import datetime
 import hashlib
 import os
 import ssl
+import time
 
 import grpc
 import pytest
@@ -114,6 +115,60 @@ def test_a_key_compression_type_matters_only_for_a_key_pair(client, compression)
             register("public_key")
 
 
+def test_a_name_belongs_to_one_object_until_that_is_destroyed(site, client):
+    kmip = client.connect()
+    first, other = kmip.register(b"first", name=name("master")), kmip.create(name=name("other"))
+    kmip.revoke(first)
+    for take in [
+        lambda: kmip.register(b"second", name=name("master")),
+        lambda: kmip.create(name=name("master")),
+        lambda: kmip("add_attribute", other, attribute=attributes(name=name("master"))),
+        lambda: kmip("modify_attribute", other, attribute=attributes(name=name("master"))),
+    ]:
+        with refused(f"INVALID_FIELD.*object {first} has the name 'master'"):
+            take()
+    kmip("modify_attribute", first, attribute=attributes(name=name("master")))
+    assert Client(site).connect().create(name=name("master"))
+    kmip("destroy", first)
+    second = kmip.register(b"second", name=name("master"))
+    assert f"object {second} has the name" in site.fails(f"kmip restore {first} --key-id {client.key}")
+    kmip("destroy", second)
+    client.keyward(f"restore {first}")
+    assert kmip.locate(name=name("master")) == [first]
+
+
+def test_objects_share_the_names_that_pykmip_gives_by_default(client):
+    """Barbican names none of its secrets."""
+    with client.pykmip() as kmip:
+        for _ in range(2):
+            kmip.register(objects.SymmetricKey(AES, 128, os.urandom(16)))
+            kmip.register(objects.SecretData(b"secret", enums.SecretDataType.PASSWORD))
+            kmip.register(objects.OpaqueObject(b"opaque", enums.OpaqueDataType.NONE))
+        assert len(kmip.locate()) == 6
+
+
+def test_a_request_ends_when_its_client_has_gone(site, client):
+    kmip, template = client.connect(), attributes(cryptographic_algorithm=AES, cryptographic_length=256)
+    create = {"object_type": enums.ObjectType.SYMMETRIC_KEY, "template_attribute": {"attribute": template}}
+    rule = site(f"fault add --error KMSInternalException --operation CreateObject --key-id {client.key}")
+    kmip.socket.sendall(request(("create", create)))
+    site.records("CreateObject", client.key, "KMSInternal")
+    kmip.socket.close()
+    # A node would retry for eight seconds, and pause for less than one.
+    time.sleep(3)
+    site(f"fault clear {rule['Id']}")
+    time.sleep(1)
+    assert client.connect().locate() == []
+
+
+def test_a_request_that_arrives_while_another_one_waits_is_served(site, client):
+    kmip = client.connect()
+    object_id = kmip.register(b"content")
+    site(f"fault add --error KMSInternalException --operation OpenObject --key-id {client.key} --count 7")
+    kmip.socket.sendall(request(("get", {"unique_identifier": object_id})))
+    [got] = kmip.send(request(("locate", {})))
+    [found] = kmip.send(b"")
+    assert result(got).secret_data and result(found).unique_identifier == object_id
 
 
 def test_attributes_keep_their_types_and_instances(client):

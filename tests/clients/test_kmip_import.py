@@ -93,3 +93,8 @@ def test_a_count_replaces_the_proof_that_a_server_cannot_give(site, tmp_path):
             assert site.works(f"{command} --count {count}") == works
 
 
+def test_an_import_names_the_objects_whose_name_is_taken(site, tmp_path):
+    client = Client(site)
+    with importing(client, tmp_path, in_pages, name_of=lambda it: it.replace("6", "0")) as command:
+        done = site.run(command, status=1)
+    assert "object old-0 has the name" in done.stdout and client.connect().locate() == IDS[:6]

@@ -48,6 +48,7 @@ impl From<KmsError> for KmipError {
         let reason = match (error.code, error.reason()) {
             (_, Reason::Sensitive) => ResultReason::Sensitive,
             (_, Reason::NotExtractable) => ResultReason::NotExtractable,
+            (_, Reason::NameTaken) => ResultReason::InvalidField,
             (ErrorCode::NotFoundException, _) => ResultReason::ItemNotFound,
             (ErrorCode::UnrecognizedClientException, _) => {
                 ResultReason::AuthenticationNotSuccessful

@@ -92,6 +92,8 @@ reasons! {
     NotExtractable,
     /// The object was created as sensitive, so its content never leaves in clear.
     Sensitive,
+    /// Another object of the key has the name. The subject is that object's id.
+    NameTaken,
     /// The Region was restored to an older state, and lacks the material of the ciphertext.
     MaterialLost,
     /// The Region must first catch up with a linked Region.

@@ -23,6 +23,9 @@ use crate::session::Session;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a client has to read why its connection ends.
 const LINGER: Duration = Duration::from_secs(1);
+/// How long a request runs before the node looks whether its client has gone. So a client that only closes its
+/// sending side still gets a prompt response.
+const UNWATCHED_TIME: Duration = Duration::from_secs(1);
 const CERTIFICATE_INTERVAL: Duration = Duration::from_millis(250);
 /// The interval between warnings that the port has no certificate. A starting node has no lease
 /// yet, which is not worth a warning.
@@ -135,15 +138,21 @@ async fn serve_connection(
     mut session: Session,
     mut stop: StopSignal,
 ) -> io::Result<()> {
+    // The first byte of a request that has arrived before the response to the previous one.
+    let mut early = None;
     loop {
         let first = tokio::select! {
             biased;
             () = stop.wait() => return in_time(connection.shutdown()).await,
-            first = connection.read_u8() => first?,
+            first = next_byte(&mut connection, early.take()) => first?,
         };
         match in_time(read_message(&mut connection, first)).await? {
             Ok((message, _memory)) => {
-                let response = session.respond(&message).await;
+                let response = tokio::select! {
+                    biased;
+                    response = session.respond(&message) => response,
+                    error = client_has_gone(&mut connection, &mut early) => return Err(error),
+                };
                 if *session.is_cut_off.get_mut() {
                     return Ok(());
                 }
@@ -161,6 +170,24 @@ async fn serve_connection(
             }
         }
     }
+}
+
+async fn next_byte(connection: &mut Connection, early: Option<u8>) -> io::Result<u8> {
+    match early {
+        Some(byte) => Ok(byte),
+        None => connection.read_u8().await,
+    }
+}
+
+/// Completes if the client closes the connection while its request waits. A client that has given up must not
+/// have its change made later. If a further request arrives instead, `early` gets its first byte.
+async fn client_has_gone(connection: &mut Connection, early: &mut Option<u8>) -> io::Error {
+    RealEnv.sleep(UNWATCHED_TIME).await;
+    match connection.read_u8().await {
+        Ok(byte) => *early = Some(byte),
+        Err(error) => return error,
+    }
+    std::future::pending().await
 }
 
 async fn read_message(

@@ -15,6 +15,7 @@ use keyward_kmip::{
     Attribute, AttributeKind, Fields, HEAD_BYTES, Item, KmipError, Operation, ResultReason, Tag,
     Value, Version, message_length, one_request, one_result,
 };
+use keyward_model::Reason;
 use keyward_outgoing::Trust;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, print_list};
@@ -252,6 +253,10 @@ async fn store(
     let (origin, state) = (request.attributes.get(ORIGIN).cloned(), request.state.clone());
     Ok(match client.call(request).await {
         Ok(_) => Ok("imported"),
+        Err(error) if error.reason() == Reason::NameTaken => Err(format!(
+            "object {} has the name of this one: rename one of them on the other server, or import this one into another key",
+            error.subject().unwrap_or_default()
+        )),
         Err(error) if error.code.as_deref() == Some("AlreadyExistsException") => {
             let own = client.call(describe).await?.object.unwrap_or_default();
             let is_in_use = |state: &str| matches!(state, "PreActive" | "Active");

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keyward_api::Operation;
 use keyward_model::lineage::HistoryId;
-use keyward_model::{ErrorCode, KeyId, KmsError, RegionVersion, Timestamp};
+use keyward_model::{ErrorCode, KeyId, KmsError, Reason, RegionVersion, Timestamp};
 use keyward_sealed::SealedObject;
 
 use super::rows::{ObjectPurge, ObjectsTable};
@@ -13,6 +13,18 @@ use crate::identities::apply::principals::disable;
 use crate::keys::KeysPart;
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
+
+/// The names that PyKMIP's client sends for an object that its program has not named, as with each secret of
+/// Barbican. They identify nothing, so objects can share them.
+const DEFAULT_NAMES: [&str; 7] = [
+    "Symmetric Key",
+    "Public Key",
+    "Private Key",
+    "Certificate",
+    "X.509 Certificate",
+    "Secret Data",
+    "Opaque Object",
+];
 
 fn refuse(object: &Object, why: &str) -> KmsError {
     KmsError::new(ErrorCode::KMSInvalidStateException, format!("object {} {why}", object.id))
@@ -39,6 +51,32 @@ impl KeysPart {
             }
             object => Ok(object),
         }
+    }
+
+    /// Fails if `new` takes a name from another object that is not destroyed (KMIP 1.4, section 3.2). A name that
+    /// it has already stays, even if a merge or an earlier Region version has given it to another object too.
+    fn check_names(&self, new: &Object) -> Result<(), KmsError> {
+        if self.version() < RegionVersion::UNIQUE_NAMES {
+            return Ok(());
+        }
+        let has = |object: &Object, name: &str| {
+            !object.is_destroyed() && object.attributes.values("Name").any(|it| it == name)
+        };
+        let former = self.object(new.key, &new.id);
+        for name in new.attributes.values("Name") {
+            if !DEFAULT_NAMES.contains(&name)
+                && !former.is_some_and(|it| has(it, name))
+                && let Some(other) = self.objects_named(new.key, name, "").find(|it| has(it, name))
+            {
+                let why = format!(
+                    "object {} has the name '{name:.200}' already: use that object, or let a client rename or destroy it",
+                    other.id
+                );
+                let error = KmsError::new(ErrorCode::AlreadyExistsException, why);
+                return Err(error.about(Reason::NameTaken, &other.id));
+            }
+        }
+        Ok(())
     }
 }
 
@@ -108,6 +146,7 @@ impl Tx<'_, KeysPart> {
                 self.state.check_writable(Operation::UpdateObject, *key)?;
                 let mut object = Object::clone(self.state.live_object(*key, id)?);
                 object.change(change, self.state.history_id(), now)?;
+                self.state.check_names(&object)?;
                 self.store_object(object);
             }
             ObjectCommand::Destroy(key, id) => {
@@ -125,6 +164,7 @@ impl Tx<'_, KeysPart> {
                 if !object.is_destroyed() {
                     return Err(refuse(&object, "is not destroyed"));
                 }
+                self.state.check_names(&object)?;
                 object.destroy_counts.values_mut().for_each(|count| count.lifted = count.total);
                 self.store_object(Object { changed: now, is_purged_elsewhere: false, ..object });
             }
@@ -171,6 +211,8 @@ impl Tx<'_, KeysPart> {
                     format!("key {} has or had an object with the id {}", object.key, object.id);
                 return Err(KmsError::new(ErrorCode::AlreadyExistsException, why));
             }
+            // The halves of a key pair can share a name, since neither is stored yet.
+            self.state.check_names(object)?;
             let mut object = Object { created: now, changed: now, ..object.clone() };
             let is_active = object.state(now) == ObjectState::Active;
             let step = step.filter(|step| *step != Transition::Activate || !is_active);
