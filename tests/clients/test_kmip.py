@@ -350,6 +350,21 @@ def test_another_credential_of_a_clients_user_gets_no_content(site, client):
         kms.OpenObject(stubs.messages.OpenObjectRequest(KeyId=client.key, ObjectId=object_id))
 
 
+def test_only_who_may_decrypt_with_a_key_adds_a_client_or_a_certificate(site, client, tmp_path):
+    administrator = site.person("administrator")
+    site(f"principal create {administrator.arn} --kind administrator --out administrator")
+    for new in [client.name, "another"]:
+        error = administrator.fails(f"kmip client add {new} --key-id {client.key} --out {tmp_path}/{new}")
+        assert "not authorized to perform: kms:Decrypt" in error
+    [listed] = administrator(f"kmip client list --key-id {client.key}")["Clients"]
+    # The trail leads from a use of an object to the person who has added the certificate.
+    kmip = client.connect()
+    object_id = kmip.register(b"content")
+    [use] = site.records("CreateObject", object_id)
+    [added] = site.records("AddKmipClient", use["additionalEventData"]["keyward"]["certificateSerial"])
+    assert added["responseElements"]["fingerprint"] == listed["Fingerprint"]
+
+
 def test_a_certificate_of_any_issuer_works_once_it_is_registered(site, client, tmp_path):
     files = ["-keyout", tmp_path / "client.key", "-out", tmp_path / "client.pem"]
     run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=array", "-days", "4000", *files)

@@ -18,6 +18,7 @@ use crate::access::authorize::conditions::{
 };
 use crate::access::authorize::principals::EMPTY_POLICY;
 use crate::access::authorize::{Check, Refusal, Requester, Subject};
+use crate::identities::approvals::is_named;
 use crate::resolve;
 use crate::resolve::region_name;
 
@@ -170,8 +171,38 @@ impl CallContext<'_> {
             let there = Requester { region: &region_name(&r.primary_region)?, ..self.requester };
             self.permit_new_primary(&there, &permitted.key)?;
         }
+        if self.operation == Operation::AddKmipClient {
+            self.permit_new_client(&permitted, name.text)?;
+        }
         self.key = Some(permitted);
         Ok(())
+    }
+
+    /// Whoever adds a KMIP client can get the key's objects through it. So the caller must be allowed to decrypt
+    /// with the key, unless a second person decides.
+    fn permit_new_client(&self, permitted: &PermittedKey, key_name: &str) -> Result<(), KmsError> {
+        if is_named(self.state, self.operation.name()) {
+            return Ok(());
+        }
+        let action = Operation::Decrypt.action();
+        let check = self.requester.key_check(
+            (Operation::Decrypt, action),
+            &permitted.key,
+            permitted.arn.as_str(),
+            GrantUse::Context(&NO_CONTEXT),
+        );
+        let parameters = &KmsParameters { action, key_name, ..KmsParameters::of(self.request) };
+        Check { parameters, ..check }.enforce(self.decisions).map_err(|mut error| {
+            if error.code == ErrorCode::AccessDeniedException {
+                error.message = format!(
+                    "{}. A KMIP client gets the key's objects, so adding one needs {action}, or a second \
+                     person (`keyward approval require AddKmipClient`)",
+                    error.message
+                )
+                .into();
+            }
+            error
+        })
     }
 
     /// Checks an action that identity policies decide alone.

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
 use keyward_audit::{Audience, Record, UserIdentity, Value};
-use keyward_authority::Issuer;
+use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{AccountId, KeyArn, KmsError, key_arn};
@@ -364,8 +364,17 @@ impl<E: NodeEnv> Kind<E> for Call {
             _ => Value::Absent,
         };
         let retired_grant = named_by_token(&self.request).map(|(_, id)| hex::encode(id));
-        let response =
-            [("keyId", first.into()), ("deletionDate", date), ("grantId", created_grant)];
+        // The records of a KMIP client's calls have this as their `certificateSerial`.
+        let added_certificate = match result {
+            Ok(Response::AddKmipClient(r)) => Some(hex::encode(fingerprint(&r.certificate))),
+            _ => None,
+        };
+        let response = [
+            ("keyId", first.into()),
+            ("deletionDate", date),
+            ("grantId", created_grant),
+            ("fingerprint", added_certificate.as_deref().into()),
+        ];
         let key_store = self.request.key_store.get().map(ToString::to_string);
         let elements = result.ok().and_then(elements_of);
         let now = kms.host.node.record_time();

@@ -121,11 +121,13 @@ async fn every_operation_is_open_to_exactly_the_callers_that_it_declares() {
         json!(r#"{"Statement":{"Effect":"Allow","Principal":"*","Action":"*","Resource":"*"}}"#);
     for operation in Operation::ALL.iter().copied() {
         let access = operation.rpc().access;
+        // Adding a KMIP client also needs kms:Decrypt.
+        let uses_key = access == Access::KeyUser || operation == Operation::AddKmipClient;
         let mut cases = vec![
             (&*nobody, Json::Null, false),
             (&user, Json::Null, access != Access::KeyAdministrator),
-            (&admin, Json::Null, access != Access::KeyUser),
-            (&admin, public.clone(), access != Access::KeyUser),
+            (&admin, Json::Null, !uses_key),
+            (&admin, public.clone(), !uses_key),
             (OPERATOR, public.clone(), false),
         ];
         // An alias name belongs to the caller's account.
