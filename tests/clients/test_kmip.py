@@ -17,7 +17,7 @@ from history_support import ROOT_ONLY, Site, policy
 from kmip.core import enums
 from kmip.pie import objects
 from kmip_support import AES, Client, Connection, Fields, RefusedError, attributes, item, name, request, result
-from support import REGION, Regions, run, wait_until
+from support import ACCOUNT, REGION, Regions, run, wait_until
 
 GCM = {"block_cipher_mode": enums.BlockCipherMode.GCM}
 CBC = {"block_cipher_mode": enums.BlockCipherMode.CBC, "padding_method": enums.PaddingMethod.PKCS5}
@@ -363,6 +363,26 @@ def test_only_who_may_decrypt_with_a_key_adds_a_client_or_a_certificate(site, cl
     [use] = site.records("CreateObject", object_id)
     [added] = site.records("AddKmipClient", use["additionalEventData"]["keyward"]["certificateSerial"])
     assert added["responseElements"]["fingerprint"] == listed["Fingerprint"]
+
+
+def test_a_certificate_without_proof_of_its_key_needs_an_operator(site, client, tmp_path):
+    files = ["-keyout", tmp_path / "client.key", "-out", tmp_path / "client.pem"]
+    run("openssl", "req", "-x509", "-newkey", "rsa:2048", "-nodes", "-subj", "/CN=array", *files)
+    owner, stranger = site.person("owner"), site.person("stranger")
+    stranger.arn = stranger.arn.replace(ACCOUNT, "444455556666")
+    for person, out in [(owner, "owner"), (stranger, "stranger")]:
+        site(f"principal create {person.arn} --kind administrator --kind user --out {out}")
+    given, trap = f"--certificate {tmp_path}/client.pem", stranger("key create")["Arn"]
+    add = f"kmip client add vouched {given} --out {tmp_path} --key-id"
+    assert f"keyward kmip client vouch --certificate FILE --key-id {trap}" in stranger.fails(f"{add} {trap}")
+    assert "operator" in stranger.fails(f"kmip client vouch {given} --key-id {trap}")
+    voucher = client.keyward(f"client vouch {given}")["Voucher"]
+    of_another = client.keyward(f"client vouch --certificate {client.certificate}")["Voucher"]
+    assert "voucher is not for" in stranger.fails(f"{add} {trap} --voucher {voucher}")
+    for wrong in [of_another, f"9{voucher}", "x"]:
+        assert "voucher is not for" in owner.fails(f"{add} {client.key} --voucher {wrong}")
+    owner(f"{add} {client.key} --voucher {voucher}")
+    assert [Connection(client.endpoint, tmp_path).create()] == client.connect().locate()
 
 
 def test_a_certificate_of_any_issuer_works_once_it_is_registered(site, client, tmp_path):

@@ -206,8 +206,18 @@ def test_a_client_waits_for_its_quota_and_a_new_one_for_a_second_person(binary):
         assert [kmip.content(object_id) for _ in range(8)] == [b"content"] * 8
         assert site.records("OpenObject", "Throttling")
         site(f"principal create {site.person('second').arn} --kind operator --out second")
+        administrator = site.person("administrator")
+        site(f"principal create {administrator.arn} --kind administrator --out administrator")
+        given = Client(site)
+        given.keyward(f"client remove {given.name}")
         site("approval require Access")
-        add = f"kmip client add new --key-id {client.key} --out new"
-        site.person("second")(f"approval approve {site.asks(add)}")
-        site(add)
-        assert len(client.keyward("client list")["Clients"]) == 2
+        # The second person makes up for a missing kms:Decrypt, and an approval outlasts a new voucher.
+        for person, client_name, options in [
+            (site, "new", ""),
+            (administrator, "newer", ""),
+            (site, "given", f"--certificate {given.certificate}"),
+        ]:
+            add = f"kmip client add {client_name} --key-id {client.key} --out {client_name} {options}"
+            site.person("second")(f"approval approve {person.asks(add)}")
+            person(add)
+        assert len(client.keyward("client list")["Clients"]) == 4

@@ -323,6 +323,7 @@ def kmip(k: Shell) -> None:
     key, other = (k("key create")["KeyId"] for _ in range(2))
     made = k(f"kmip create --key-id {key} --name disk")["ObjectId"]
     k(f"kmip client add disk --key-id {key} --out kmip")
+    k(f"kmip client vouch --key-id {key} --certificate kmip/client.pem")
     endpoint = k.env["KEYWARD_KMIP_ENDPOINT"]
     source = f"--from {endpoint} --from-ca kmip/ca.pem --from-cert kmip/client.pem --from-key kmip/client.key"
     k(f"kmip import --key-id {other} {source} --ids {made},absent", status=1)

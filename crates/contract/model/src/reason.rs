@@ -94,6 +94,8 @@ reasons! {
     Sensitive,
     /// Another object of the key has the name. The subject is that object's id.
     NameTaken,
+    /// An operator must vouch for the certificate of a KMIP client. The subject is the ARN of the key.
+    NeedsVoucher,
     /// The Region was restored to an older state, and lacks the material of the ciphertext.
     MaterialLost,
     /// The Region must first catch up with a linked Region.

@@ -296,6 +296,16 @@ impl Handlers {
         self.kms.certificates.kmip_certificate(&call).map(kmip_certificate_message)
     }
 
+    pub async fn vouch_for_kmip_client(
+        &self,
+        call: OperatorCall,
+        r: &v1::VouchForKmipClientRequest,
+    ) -> Handled<v1::VouchForKmipClientResponse> {
+        let vouched = self.kms.certificates.vouch_for_kmip_client(call, &r.key_id, &r.fingerprint);
+        let (voucher, key_arn) = vouched.await?;
+        Ok(v1::VouchForKmipClientResponse { voucher, key_arn })
+    }
+
     pub async fn replace_kmip_certificate(
         &self,
         call: OperatorCall,

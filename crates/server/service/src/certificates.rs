@@ -5,6 +5,7 @@ mod ca_file;
 pub(crate) mod expiry;
 pub(crate) mod families;
 pub(crate) mod kmip_port;
+pub(crate) mod kmip_vouchers;
 pub(crate) mod node_certificate;
 pub(crate) mod outside;
 pub(crate) mod renewal;

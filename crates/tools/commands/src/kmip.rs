@@ -142,7 +142,7 @@ impl KmipCommand {
     pub(crate) async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
         let format = connect.output;
         match self {
-            Self::Client(command) => command.run(&connect.client()?, format).await,
+            Self::Client(command) => command.run(connect).await,
             Self::Certificate(command) => command.run(&connect.operator()?, format).await,
             Self::Import(args) => args.run(&connect.client()?, format).await,
             Self::Create { key, name, bits, not_extractable } => {

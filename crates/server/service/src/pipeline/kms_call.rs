@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use keyward_api::{Operation, Plane, Response, dispatch, time, validate};
+use keyward_api::{Operation, Plane, Request, Response, dispatch, time, validate};
 use keyward_audit::{Audience, Record, UserIdentity, Value};
 use keyward_authority::{Issuer, fingerprint};
 use keyward_env::RealEnv;
@@ -216,6 +216,9 @@ impl<E: NodeEnv> Kind<E> for Call {
             let why = "because a KMIP client must call on the KMIP port, with its own certificate";
             return Err(ctx.requester.denied(operation.action(), ctx.key()?.arn.as_str(), why));
         }
+        if let Request::AddKmipClient(r) = &**self.request {
+            Box::pin(keys.check_voucher(&ctx, r)).await?;
+        }
         if ctx.key.as_ref().is_some_and(|key| key.tests_last_use) {
             Box::pin(keys.confirm_last_use(&ctx)).await?;
         }
@@ -243,7 +246,15 @@ impl<E: NodeEnv> Kind<E> for Call {
             return Ok(None);
         }
         let (state, key) = (attempt.state, permit.key.as_ref().map(|key| &key.arn));
-        let mut guarded = GuardedCall::of_operation(state, &self.request, key);
+        let mut guarded = match &**self.request {
+            // The repeated call can have a newer voucher for the same certificate.
+            Request::AddKmipClient(r) => {
+                let mut asked = r.clone();
+                asked.voucher = None;
+                GuardedCall::of_operation(state, &Request::AddKmipClient(asked), key)
+            }
+            request => GuardedCall::of_operation(state, request, key),
+        };
         // Earlier binaries compare the parameters.
         if let Some(guarded) =
             guarded.as_mut().filter(|_| state.version() >= RegionVersion::VOID_REQUESTS)

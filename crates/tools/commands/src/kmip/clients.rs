@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use keyward_authority::{fingerprint, requested_key};
-use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
+use keyward_model::Reason;
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, date, print_done, print_fields, print_list};
-use keyward_terminal::{Failure, NewFile, errln, fields, pem, row};
+use keyward_terminal::output::{date, print_done, print_fields, print_list};
+use keyward_terminal::{ConnectArgs, Failure, NewFile, errln, fields, pem, row};
 use p12_keystore::{Certificate, KeyStore, KeyStoreEntry, PrivateKey, PrivateKeyChain};
 use zeroize::Zeroizing;
 
@@ -31,9 +31,12 @@ pub struct AddArgs {
     /// Sign this request of the client, instead of making a private key here
     #[arg(long, value_name = "FILE")]
     csr: Option<PathBuf>,
-    /// Accept this certificate, whoever has issued it, and write only ca.pem
+    /// Accept this certificate, whoever has issued it, and write only ca.pem. Needs an operator's credentials too, or --voucher
     #[arg(long, value_name = "FILE", conflicts_with_all = ["csr", "days"])]
     certificate: Option<PathBuf>,
+    /// What `keyward kmip client vouch` has printed for that certificate
+    #[arg(long, requires = "certificate")]
+    voucher: Option<String>,
     /// How long the new certificate is valid [default: 3650]
     #[arg(long, value_parser = clap::value_parser!(i32).range(1..=7300))]
     days: Option<i32>,
@@ -47,6 +50,18 @@ pub enum ClientCommand {
         after_help = "Example:\n  keyward kmip client add ceph --key-id alias/storage --out ceph"
     )]
     Add(AddArgs),
+    /// Confirm that a certificate's holder is to use a key, and print the voucher for `add` (operators only)
+    #[command(
+        after_help = "Example:\n  keyward kmip client vouch --certificate array.pem --key-id 1234abcd-12ab-34cd-56ef-1234567890ab"
+    )]
+    Vouch {
+        /// The client's certificate
+        #[arg(long, value_name = "FILE")]
+        certificate: PathBuf,
+        /// Id or ARN of the KMS key
+        #[arg(long, value_name = "KEY")]
+        key_id: String,
+    },
     /// List the clients of a key, and their certificates
     #[command(after_help = "Example:\n  keyward kmip client list --key-id alias/storage")]
     List(KeyArg),
@@ -64,18 +79,28 @@ pub enum ClientCommand {
 }
 
 impl ClientCommand {
-    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+    pub(super) async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
+        let format = connect.output;
         match self {
             Self::Add(args) => {
                 let new_directory = Some(args.out.clone()).filter(|it| !it.exists());
                 // On failure, remove the new directory. `remove_dir` removes it only if it is
                 // empty.
                 return args
-                    .run(client, format)
+                    .run(connect)
                     .await
                     .inspect_err(|_| drop(new_directory.map(std::fs::remove_dir)));
             }
+            Self::Vouch { certificate, key_id } => {
+                let digits = hex::encode(fingerprint(&pem::certificate(&certificate)?));
+                let request = v1::VouchForKmipClientRequest { key_id, fingerprint: digits.clone() };
+                let it = waiting(connect.operator()?.call(request)).await?;
+                let shown =
+                    fields![KeyArn = it.key_arn, Fingerprint = digits, Voucher = it.voucher];
+                print_fields(format, &shown);
+            }
             Self::List(KeyArg { key_id }) => {
+                let client = connect.client()?;
                 let all =
                     waiting(client.call(v1::ListKmipClientsRequest { key_id })).await?.clients;
                 let rows = all.iter().flat_map(|client| {
@@ -100,7 +125,7 @@ impl ClientCommand {
                     }
                     None => "removed, on every node. It keeps the keys that it has fetched",
                 };
-                waiting(client.call(v1::RemoveKmipClientRequest {
+                waiting(connect.client()?.call(v1::RemoveKmipClientRequest {
                     key_id: key.key_id,
                     client_name: name,
                     fingerprint,
@@ -146,8 +171,9 @@ impl Bundle {
 }
 
 impl AddArgs {
-    async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
-        let Self { name, key, out, csr, certificate, days } = self;
+    async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
+        let Self { name, key, out, csr, certificate, voucher, days } = self;
+        let (client, format) = (connect.client()?, connect.output);
         let given = certificate.as_deref().map(pem::certificate).transpose()?;
         let made = DirBuilder::new().recursive(true).mode(0o700).create(&out);
         made.map_err(|error| Failure::new(format!("cannot create {}: {error}", out.display())))?;
@@ -166,14 +192,30 @@ impl AddArgs {
             .map(|it| requested_key(&it.request))
             .transpose()
             .map_err(Failure::from_error)?;
-        let request = v1::AddKmipClientRequest {
+        let mut request = v1::AddKmipClientRequest {
             key_id: key.key_id,
             client_name: name.clone(),
             public_key: public_key.unwrap_or_default(),
             certificate: given.unwrap_or_default(),
             validity_days: days,
+            voucher,
         };
-        let added = waiting(client.call(request)).await.map_err(|error| match &files {
+        let mut added = waiting(client.call(request.clone())).await;
+        // A caller who is an operator too needs no second command. The error names the key of an alias.
+        if let Err(error) = &added
+            && error.reason() == Reason::NeedsVoucher
+            && request.voucher.is_none()
+            && connect.operator_cert.is_some()
+            && !connect.cert_overrides_operator()
+        {
+            let vouch = v1::VouchForKmipClientRequest {
+                key_id: error.subject().unwrap_or_default().to_owned(),
+                fingerprint: hex::encode(fingerprint(&request.certificate)),
+            };
+            request.voucher = Some(waiting(connect.operator()?.call(vouch)).await?.voucher);
+            added = waiting(client.call(request)).await;
+        }
+        let added = added.map_err(|error| match &files {
             Some(files) => files.rejected(error),
             None => error.into(),
         })?;

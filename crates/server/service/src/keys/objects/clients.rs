@@ -6,13 +6,14 @@ use keyward_api::{
 };
 use keyward_authority::{KmipHolder, fingerprint, is_usable_key};
 use keyward_model::limits::KMIP_CERTIFICATE_DAYS;
-use keyward_model::{EntityKind, KmsError, PrincipalArn, Timestamp};
+use keyward_model::{EntityKind, KmsError, PrincipalArn, Reason, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{ClientCertificate, Key, KmipClient, ObjectCommand, PortCertificate, State};
 use x509_parser::prelude::{FromDer, X509Certificate, X509Version};
 use x509_parser::public_key::PublicKey;
 
 use crate::certificates::kmip_port::{no_port_certificate, open_kmip_authority};
+use crate::certificates::kmip_vouchers::{is_voucher_for, parse_fingerprint};
 use crate::host::invocation::is_repeated;
 use crate::keys::Keys;
 use crate::keys::context::CallContext;
@@ -61,6 +62,31 @@ fn registered(der: Vec<u8>, now: Timestamp) -> Result<ClientCertificate, KmsErro
 }
 
 impl<E: NodeEnv> Keys<E> {
+    /// Fails for a certificate that the caller brings, unless an operator has vouched for it.
+    pub(crate) async fn check_voucher(
+        &self,
+        ctx: &CallContext<'_>,
+        r: &AddKmipClientRequest,
+    ) -> Result<(), KmsError> {
+        if r.certificate.is_empty() {
+            return Ok(());
+        }
+        let permitted = ctx.key()?;
+        let subject = (permitted.key.id, fingerprint(&r.certificate));
+        let why = match &r.voucher {
+            Some(it) if is_voucher_for(&self.host, ctx.state, subject, it).await? => return Ok(()),
+            Some(_) => "the voucher is not for this certificate and this key, or has expired",
+            None => {
+                "a certificate is public, so an operator must confirm that its holder is to use this key"
+            }
+        };
+        let arn = permitted.arn.as_str();
+        Err(KmsError::validation(format!(
+            "{why}: ask an operator for `keyward kmip client vouch --certificate FILE --key-id {arn}`, and pass the result as --voucher"
+        ))
+        .about(Reason::NeedsVoucher, arn))
+    }
+
     pub(crate) async fn add_kmip_client(
         &self,
         ctx: &CallContext<'_>,
@@ -139,11 +165,7 @@ impl<E: NodeEnv> Keys<E> {
         r: &RemoveKmipClientRequest,
     ) -> Result<RemoveKmipClientResponse, KmsError> {
         let key = &ctx.key()?.key;
-        let parse = |digits: &String| {
-            let bytes = hex::decode(digits).ok().and_then(|it| it.try_into().ok());
-            bytes.ok_or_else(|| KmsError::validation("Fingerprint must be 64 hexadecimal digits"))
-        };
-        let fingerprint = r.fingerprint.as_ref().map(parse).transpose()?;
+        let fingerprint = r.fingerprint.as_deref().map(parse_fingerprint).transpose()?;
         let command =
             ObjectCommand::RemoveClient(key.id, arn_of(key, &r.client_name)?, fingerprint);
         self.change_objects(ctx, command).await.map(|()| RemoveKmipClientResponse {})

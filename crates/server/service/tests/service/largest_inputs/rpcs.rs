@@ -190,6 +190,7 @@ pub async fn call_the_rest(grpc: &Grpc<'_>) {
     let keys = Vec::from_iter(
         grpc.meter.kms.node().state().keys_after(None).take(PAGE).map(|it| it.id.to_string()),
     );
+    call!(grpc, VouchForKmipClientRequest, key_id = keys[0].clone(), fingerprint = "0".repeat(64));
     call!(grpc, ConfirmDeletionsRequest, key_ids = keys);
     grpc.meter.kms.faults.allow();
     call!(grpc, AddFaultRuleRequest, effect = "hang", seconds = 60_u32);
