@@ -1,6 +1,7 @@
 """KMIP's clients never retry, and cannot replace a lost key (docs/develop/kmip.md)."""
 
 import concurrent.futures
+import contextlib
 import datetime
 import os
 import threading
@@ -9,7 +10,7 @@ import pytest
 from follow_support import protected
 from history_support import Site
 from kmip.core import enums
-from kmip_support import Client, RefusedError, kill_all, name
+from kmip_support import Client, RefusedError, kill_all, name, request
 from support import REGION, Regions, reserve_ports, wait_until
 
 
@@ -103,6 +104,29 @@ def test_a_restore_to_an_earlier_time_keeps_later_objects_and_revocations(binary
                 assert kmip.attributes(early)["State"] == enums.State.COMPROMISED.value
                 with pytest.raises(OSError, match="(?i)alert|closed|reset|EOF"):
                     removed.connect(endpoint).locate()
+def test_responses_that_a_client_does_not_read_count_against_its_limit(binary):
+    with Regions(binary, "--kmip", names=[REGION]) as regions, contextlib.ExitStack() as unread:
+        site = Site(regions, REGION)
+        client = Client(site)
+        other = Client(site, client.key)
+        with (site.node / "keyward.toml").open("a") as config:
+            config.write(f"\n[limits]\nrequest_bytes_per_client = {5 << 20}\n")
+        regions.restart()
+        large = request(*[("get", {"unique_identifier": client.connect().register(bytes(32_768))})] * 64)
+
+        def error_of(one):
+            return one.connect().send(large)[-1].get("result_message")
+
+        for _ in range(12):
+            stalled = unread.enter_context(client.connect().socket)
+            # More than the buffers of the operating system take.
+            stalled.sendall(large * 8)
+            if error := error_of(client):
+                break
+        assert error and "limits.request_bytes_per_client" in error[0]
+        assert not error_of(other) and client.connect().register(b"small")
+        unread.close()
+        wait_until(lambda: not error_of(client))
 
 
 def test_a_restore_names_the_objects_and_revocations_that_only_the_trail_has(binary, tmp_path):

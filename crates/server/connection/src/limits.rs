@@ -39,7 +39,7 @@ pub enum Resource {
     /// message that has not arrived in whole.
     Requests,
     /// Bytes of requests in AWS's protocols, and of gRPC requests to the key service that are large
-    /// or have not arrived in whole.
+    /// or have not arrived in whole. On the KMIP port, bytes of requests and of unread responses.
     RequestBytes,
 }
 

@@ -66,7 +66,7 @@ impl Session {
             None | Some(0) => usize::MAX,
             Some(most) => most as usize,
         };
-        let (mut next, mut ids) = (search(payload)?, Vec::new());
+        let (mut next, mut ids, mut bytes) = (search(payload)?, Vec::new(), 0);
         if next.is_none() {
             self.check_caller()?;
         }
@@ -80,6 +80,9 @@ impl Session {
             let page: ListObjectsResponse = self
                 .call(ListObjectsRequest { key_id: self.key_id(), limit, ..search.clone() })
                 .await?;
+            // The next page can wait for a quota.
+            bytes += page.object_ids.iter().map(String::len).sum::<usize>();
+            self.reserve(bytes)?;
             ids.extend(page.object_ids);
             next = page.next_marker.map(|marker| ListObjectsRequest {
                 marker: Some(marker),

@@ -147,16 +147,19 @@ async fn serve_connection(
             first = next_byte(&mut connection, early.take()) => first?,
         };
         match in_time(read_message(&mut connection, first)).await? {
-            Ok((message, _memory)) => {
+            Ok((message, memory)) => {
+                session.memory = Some(memory);
                 let response = tokio::select! {
                     biased;
                     response = session.respond(&message) => response,
                     error = client_has_gone(&mut connection, &mut early) => return Err(error),
                 };
+                drop(message);
                 if *session.is_cut_off.get_mut() {
                     return Ok(());
                 }
                 write(&mut connection, response).await?;
+                session.memory = None;
             }
             Err(error) => {
                 let response = session.reject(Version(0), error).await;
@@ -213,6 +216,8 @@ async fn read_message(
 /// Writes a response at once. Some clients fail if one is split into several TLS records.
 async fn write(connection: &mut Connection, response: Item) -> io::Result<()> {
     let bytes = response.encode();
+    // The client's limit counts one copy.
+    drop(response);
     in_time(async {
         connection.write_all(&bytes).await?;
         connection.flush().await

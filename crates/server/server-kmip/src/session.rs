@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use keyward_api::{Request, Response};
-use keyward_connection::{PeerIdentity, PeerInfo};
+use keyward_connection::{PeerIdentity, PeerInfo, Reservation};
 use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_kmip::{
     BatchItem, Fields, Item, KmipError, Operation, RequestMessage, ResultReason, Tag, Value,
@@ -29,6 +29,9 @@ const RESPONSE_BYTES_MAX: usize = 8 << 20;
 /// The size of a Response Message without its batch.
 const RESPONSE_HEADER_BYTES: usize = 88;
 
+/// So much of a response needs no room in the client's limit. So a change that was made is never reported as failed.
+const UNCOUNTED_RESPONSE_BYTES: usize = 16 << 10;
+
 /// The payload of a response.
 pub(crate) type Payload = Result<Vec<Item>, KmipError>;
 
@@ -47,6 +50,8 @@ pub(crate) struct Session {
     /// The object that an operation of its batch means if it names none.
     pub(crate) placeholder: Option<String>,
     pub(crate) stream: Option<Stream>,
+    /// Counts the message in progress, and then its response, against the client's limit.
+    pub(crate) memory: Option<Reservation>,
     /// Whether a fault rule has decided that the client gets no response.
     pub(crate) is_cut_off: AtomicBool,
 }
@@ -86,6 +91,7 @@ impl Session {
             deadline: Duration::ZERO,
             placeholder: None,
             stream: None,
+            memory: None,
             is_cut_off: AtomicBool::new(false),
         })
     }
@@ -116,9 +122,7 @@ impl Session {
                 self.record(error).await;
             }
             let mut answer = response_item(version, Some(item), result);
-            if !has_failed && size + answer.size() > limit {
-                let error = ResultReason::ResponseTooLarge
-                    .because(format!("the response has over {limit} bytes"));
+            if !has_failed && let Err(error) = self.fit(size + answer.size(), limit) {
                 (answer, has_failed) = (response_item(version, Some(item), Err(error)), true);
             }
             size += answer.size();
@@ -132,6 +136,27 @@ impl Session {
             }
         }
         response_message(version, RealEnv.wall_now_ms() / 1000, batch)
+    }
+
+    /// Checks that the response can grow to `size`, and reserves the memory for that.
+    fn fit(&mut self, size: usize, limit: usize) -> Result<(), KmipError> {
+        if size > limit {
+            return Err(ResultReason::ResponseTooLarge
+                .because(format!("the response has over {limit} bytes")));
+        }
+        self.reserve(size)
+    }
+
+    /// Counts a response of this size against the client's limit, until the client has taken it.
+    pub(crate) fn reserve(&mut self, size: usize) -> Result<(), KmipError> {
+        let counted = size.saturating_sub(UNCOUNTED_RESPONSE_BYTES);
+        if self.memory.as_mut().is_none_or(|it| it.grow_to(counted)) {
+            return Ok(());
+        }
+        Err(ResultReason::GeneralFailure.because(
+            "this client has too many bytes of responses that it has not read: read them, ask for less at once, \
+             or raise limits.request_bytes_per_client",
+        ))
     }
 
     /// Answers a message that cannot be served at all.
