@@ -104,6 +104,31 @@ def test_a_restore_to_an_earlier_time_keeps_later_objects_and_revocations(binary
                 assert kmip.attributes(early)["State"] == enums.State.COMPROMISED.value
                 with pytest.raises(OSError, match="(?i)alert|closed|reset|EOF"):
                     removed.connect(endpoint).locate()
+
+
+def test_a_purge_in_an_abandoned_history_erases_no_object_that_is_in_use_again(binary, tmp_path):
+    with protected(binary, tmp_path, "--kmip") as site:
+        client = Client(site, directory=tmp_path)
+        kmip = client.connect()
+        volume, unwanted = kmip.register(b"volume"), kmip.register(b"unwanted")
+        kmip("destroy", unwanted)
+        site(f"snapshot save {tmp_path}/snapshot")
+        kmip("destroy", volume)
+        site.regions.advance_clock(days=8)
+        for it in [volume, unwanted]:
+            site.records("PurgeObject", it)
+        site.job("run")
+        site.restore(tmp_path / "snapshot")
+        assert client.connect().content(volume) == b"volume"
+        site.job.call("backup", "run")
+    with reserve_ports() as ports:
+        endpoint = f"127.0.0.1:{ports.getsockname()[1] + 1}"
+        with site.restored(settings=f'[kmip]\nlisten = "{endpoint}"\n') as (report, app):
+            assert client.connect(endpoint).content(volume) == b"volume"
+            assert f"object {volume}" in str(report["Warnings"])
+            assert app(f"kmip list --key-id {client.key} --destroyed")["Objects"] == []
+
+
 def test_responses_that_a_client_does_not_read_count_against_its_limit(binary):
     with Regions(binary, "--kmip", names=[REGION]) as regions, contextlib.ExitStack() as unread:
         site = Site(regions, REGION)

@@ -48,6 +48,8 @@ pub struct MergedKeys {
     pub lost_materials: BTreeMap<(KeyId, KeyMaterialId), LossCause>,
     /// Objects that the backup lacks, and that are restored, by their keys and ids.
     pub objects: BTreeSet<(KeyId, Arc<str>)>,
+    /// Objects that stay although another history has destroyed them.
+    pub spared_objects: BTreeSet<(KeyId, Arc<str>)>,
     /// Objects that are not restored.
     pub lost_objects: BTreeMap<(KeyId, Arc<str>), LossCause>,
     /// Keys that are disabled although their newest version is not: siblings disagree about them,

@@ -6,14 +6,51 @@ use keyward_model::RegionVersion;
 
 use super::keys::{LossCause, MergedKeys};
 use super::revocations::EndedAccess;
-use super::timeline::Timeline;
+use super::timeline::{Timeline, continues};
 use crate::keys::{ClientCertificate, Object, PortCertificate};
 use crate::state::State;
 use crate::tx::Tx;
 
+/// Returns an object of `state` with the destructions of other histories taken back, if it must outlast them.
+///
+/// The history that is restored loses no content to a purge in another one, which nobody could take back. And no
+/// history loses an object that it has used after its destruction elsewhere.
+fn spared(timeline: &Timeline<'_>, state: &State, object: &Object) -> Option<Object> {
+    if object.is_destroyed() {
+        return None;
+    }
+    let rows = timeline.states.iter().filter_map(|it| Some((*it, it.row_of(object).ok()?)));
+    let destroyed = Vec::from_iter(rows.filter(|(_, row)| row.is_destroyed()));
+    if destroyed.is_empty() || destroyed.iter().any(|(other, _)| other.succeeds(state)) {
+        return None;
+    }
+    let is_restored = std::ptr::eq(state, timeline.backup) || continues(state, timeline.backup);
+    let is_purged = destroyed.iter().any(|(_, row)| row.is_purged());
+    let last_use = state.object_use(object);
+    let is_used = destroyed.iter().all(|(_, row)| last_use > Some(row.destroyed));
+    if !(is_used || is_restored && is_purged) {
+        return None;
+    }
+    let mut spared = object.clone();
+    destroyed.iter().for_each(|(_, row)| spared.lift_destructions_of(row));
+    // Otherwise a person has brought it back already.
+    (spared != *object).then_some(spared)
+}
+
 impl Tx<'_, State> {
     /// The keys must be merged already.
     pub(super) fn merge_objects(&mut self, timeline: &Timeline<'_>, report: &mut MergedKeys) {
+        for state in &timeline.states {
+            for object in state.objects().filter_map(|it| spared(timeline, state, it)) {
+                let own = self.state.row_of(&object).ok();
+                let is_known = own.is_some_and(|own| own.destroy_counts == object.destroy_counts);
+                if !is_known && self.obstacle(&object, report).is_ok() {
+                    let new = self.keys().merge_object(&object, state.date());
+                    report.objects.extend(new.map(|id| (object.key, id)));
+                    report.spared_objects.insert((object.key, object.id));
+                }
+            }
+        }
         for (object, date) in
             timeline.states.iter().flat_map(|it| it.objects().map(|object| (object, it.date())))
         {

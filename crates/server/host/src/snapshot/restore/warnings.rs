@@ -53,6 +53,14 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
     let unmerged = plan.ends.unmerged.iter();
     warnings.extend(unmerged.map(|end| format!("KEYS AND REVOCATIONS MAY BE LOST: {end}.")));
     let merged = &plan.ended.merged;
+    if !merged.spared_objects.is_empty() {
+        let objects = merged.spared_objects.iter().map(|(key, id)| format!("{key} object {id}"));
+        warnings.push(format!(
+            "One history has destroyed these objects, but another one still serves them, so they stay: {}. If \
+             they are not needed, let a KMIP client destroy them again.",
+            Vec::from_iter(objects).join(", ")
+        ));
+    }
     let causes: BTreeSet<_> = merged
         .lost_keys
         .values()

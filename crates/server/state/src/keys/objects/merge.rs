@@ -1,5 +1,5 @@
 //! Joins what two states know of an object. No content is lost, and no revocation or destruction is undone,
-//! except by the person who has brought the object back.
+//! except by the person who has brought the object back, or for a history that still uses it (`restore/objects.rs`).
 
 use std::sync::Arc;
 
@@ -59,6 +59,15 @@ impl Object {
         self.is_revoked |= side.dates.deactivation.is_some_and(|it| it <= date);
     }
 
+    /// Takes back the destructions that `other` knows, as if a person had brought the object back.
+    pub(crate) fn lift_destructions_of(&mut self, other: &Self) {
+        for (history, count) in &other.destroy_counts {
+            let own = self.destroy_counts.entry(*history).or_default();
+            own.total = own.total.max(count.total);
+            own.lifted = own.total;
+        }
+    }
+
     /// Returns whether both rows come from one command. The log may have lost the content, but not its id.
     fn is_same(&self, other: &Self) -> bool {
         (self.created, self.form) == (other.created, other.form)
@@ -68,7 +77,7 @@ impl Object {
 
 impl KeysPart {
     /// Returns this state's row for an object of another state, or else the id that it would get here.
-    pub(super) fn row_of(&self, other: &Object) -> Result<&Arc<Object>, Arc<str>> {
+    pub(crate) fn row_of(&self, other: &Object) -> Result<&Arc<Object>, Arc<str>> {
         let first = self.object(other.key, other.bound_id());
         let mut id = other.bound_id().to_owned();
         let mut row = first;

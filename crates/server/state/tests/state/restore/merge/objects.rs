@@ -1,9 +1,10 @@
 //! No merge loses an object, or undoes what has closed one.
 
+use keyward_model::Timestamp;
 use keyward_sealed::SealedObject;
 use keyward_state::{
-    Attributes, Object, ObjectChange, ObjectCommand, ObjectDates, ObjectForm, ObjectKind,
-    ObjectState, Transition,
+    Attributes, Batch, Envelope, Object, ObjectChange, ObjectCommand, ObjectDates, ObjectForm,
+    ObjectKind, ObjectState, ObjectUse, Store, Transition, apply,
 };
 
 use super::{Region, key, material};
@@ -62,6 +63,15 @@ impl Region {
             };
             self.run(second, command.into());
         }
+    }
+
+    fn purge(&mut self) {
+        let destroyed = self.state.object(key(2), "1").expect("the object").destroyed;
+        let command = ObjectCommand::Purge(key(2), "1".into(), destroyed).into();
+        let (envelope, mut batch) =
+            (Envelope::new([99; 16], destroyed.plus_days(30), command), Batch::default());
+        apply(&mut self.state, &mut batch, &envelope).expect("purged");
+        self.store.write(batch, true).expect("written");
     }
 
     fn object_state(&self) -> ObjectState {
@@ -129,5 +139,53 @@ fn two_contents_under_one_id_are_both_kept_once() {
         let all =
             Vec::from_iter(restored.state.objects().map(|it| (it.bound_id(), it.content.clone())));
         assert_eq!(all, [("1", content(110)), ("1", content(10))]);
+    }
+}
+
+fn with_purged_object() -> Region {
+    let mut region = with_object();
+    region.take(20, &[Step::Revoke, Step::Destroy]);
+    region.purge();
+    region
+}
+
+/// Returns a Region that was restored from [`with_object`] at second 100.
+fn restored_with_object() -> Region {
+    let mut region = with_object();
+    region.merge(100, &[], 0);
+    region
+}
+
+#[test]
+fn a_purge_in_another_history_erases_nothing_of_the_restored_one() {
+    let sources = [with_purged_object().source(), restored_with_object().source()];
+    for mut backup in [restored_with_object(), with_object(), Region::new()] {
+        assert_eq!(backup.merge(200, &sources, 0).spared_objects.len(), 1);
+        assert_eq!(backup.merge(210, &sources, 0).spared_objects.len(), 0);
+        assert_eq!(backup.object_state(), ObjectState::Deactivated);
+        assert_eq!(backup.state.object(key(2), "1").expect("the object").content, content(10));
+    }
+}
+
+#[test]
+fn a_purge_in_the_restored_history_holds() {
+    let (mut earlier, mut purged) = (with_object(), with_purged_object());
+    earlier.merge(200, &[purged.source()], 0);
+    purged.merge(200, &[restored_with_object().source()], 0);
+    for region in [earlier, purged] {
+        assert!(region.state.object(key(2), "1").expect("its row").is_purged());
+    }
+}
+
+#[test]
+fn an_object_that_was_used_after_its_destruction_in_another_history_stays() {
+    let (mut destroyed, mut in_use) = (with_object(), restored_with_object());
+    destroyed.take(20, &[Step::Revoke, Step::Destroy]);
+    let used = ObjectUse { key: key(2), id: "1".into(), at: Timestamp(110_000) };
+    in_use.run(110, ObjectCommand::RecordUses(vec![used]).into());
+    for mut backup in [destroyed, with_purged_object()] {
+        backup.merge(200, &[in_use.source()], 0);
+        assert_eq!(backup.object_state(), ObjectState::Deactivated);
+        assert_eq!(backup.state.object(key(2), "1").expect("the object").content, content(10));
     }
 }
