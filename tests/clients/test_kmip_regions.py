@@ -4,7 +4,7 @@ import pytest
 from history_support import Site
 from kmip.core import enums
 from kmip_support import AES, Client, RefusedError, name
-from support import OTHER_REGION, REGION, Regions, wait_until
+from support import ACCOUNT, OTHER_REGION, REGION, Regions, wait_until
 
 
 @pytest.fixture
@@ -77,3 +77,32 @@ def test_a_restored_primary_gets_its_later_objects_back_from_the_replica(two):
     here.wait_for_links()
     wait_until(lambda: later in client.connect().locate())
     assert client.connect().content(later) == b"later"
+
+
+def test_objects_that_a_full_budget_keeps_out_count_as_unshipped_and_are_not_lost(two):
+    here, there = two
+    client = Client(here, here.multi_region_key())
+    kmip, replica = client.connect(), client.connect(client.replicate_to(there))
+    there(f"quota budget set --account {ACCOUNT} --limit 1MiB")
+    contents = {kmip.register(content): content for content in (bytes([it]) * 32_000 for it in range(60))}
+    change = here(f"key replication {client.key}")["Change"]
+    wait_until(lambda: here(f"region status --change {change}")["Links"][0]["HasChange"])
+    wait_until(lambda: "budget" in str(there("region status")["Links"][0]["Failing"]))
+
+    def is_up_to_date():
+        return all(it["UpToDate"] for it in here(f"key replication {client.key}")["Regions"])
+
+    assert not is_up_to_date() and here("region status")["Links"][0]["Unshipped"] > 0
+    for move in [f"region fail-over --to {OTHER_REGION}", f"key update-primary {client.key} {OTHER_REGION}"]:
+        assert f"{OTHER_REGION} lacks objects of" in here.fails(move)
+    # Only a promotion moves the primary key now. The former one then outlasts its deletion date.
+    there(f"region promote --lost {REGION} --force")
+    wait_until(lambda: here(f"key replication {client.key}")["PrimaryRegion"] == OTHER_REGION)
+    here(f"key schedule-deletion {client.key} --days 7")
+    here.regions.advance_clock(days=8)
+    wait_until(lambda: "a deletion waits" in (here.node / "node.log").read_text())
+    assert f"{OTHER_REGION} lacks objects of" in here.fails(f"region confirm-deletions {client.key}")
+    assert len(replica.locate()) < len(contents)
+    there(f"quota budget set --account {ACCOUNT} --limit 64MiB")
+    wait_until(lambda: here(f"key deletion status {client.key}")["KeyState"] == "Deleted")
+    assert {it: replica.content(it) for it in replica.locate()} == contents

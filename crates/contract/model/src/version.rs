@@ -56,6 +56,8 @@ impl RegionVersion {
     pub const OBJECTS: Self = Self(18);
     /// A name belongs to one object of a key.
     pub const UNIQUE_NAMES: Self = Self(19);
+    /// A Region tells the others which of their objects it lacks.
+    pub const MISSING_OBJECTS: Self = Self(19);
     /// A late part of a Region's feed only restricts its principals.
     pub const LATE_FEEDS: Self = Self(18);
     /// A node can ask its leader which linked Regions the Region has caught up with.

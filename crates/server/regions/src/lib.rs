@@ -35,8 +35,8 @@ mod pull;
 pub use forward::{FORWARDED_BYTES_MAX, ForwardedRequest, ForwardedResponse, SecretBody, forward};
 pub use link::{Link, LinkStatus, Links};
 pub use messages::{
-    FeedPage, MaterialContext, PullRequest, RegionRequest, RegionResponse, SealedMaterial,
-    SealedSecret, WantedMaterials, decode, encode,
+    FeedPage, MaterialContext, MissingObjects, PullRequest, RegionRequest, RegionResponse,
+    SealedMaterial, SealedSecret, WantedMaterials, decode, encode,
 };
 pub use pull::{
     KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PAGE_CHANGES_MAX,

@@ -10,7 +10,7 @@ use keyward_state::{Cursor, HistoryId, PeerRegion, RegionVersion, State};
 use parking_lot::Mutex;
 
 use crate::confirmations::{Confirmation, Confirmations};
-use crate::messages::{FeedPage, PullRequest};
+use crate::messages::{FeedPage, MissingObjects, PullRequest};
 
 /// The most unshipped changes that are counted. A change is unshipped until the other Region has
 /// applied it.
@@ -45,6 +45,8 @@ pub struct Link {
     applied: Cursor,
     /// Whether the other Region cannot use all of that yet, because it waits for a backup.
     pub awaits_backup: bool,
+    /// The keys whose objects the other Region has not all stored, although it has applied their changes.
+    pub missing_objects: MissingObjects,
     /// The history of the other Region that has reported `applied`.
     applied_by: HistoryId,
     /// When a history of the other Region that this one does not follow pulled first and last.
@@ -79,6 +81,7 @@ impl Link {
             let new = Confirmation { applied: request.applied.index, head };
             self.confirmations.note(new, self.read_of_confirming_history());
             self.awaits_backup = request.awaits_backup;
+            self.missing_objects.clone_from(&request.missing_objects);
             self.last_pull = Some(now);
             return;
         }
@@ -131,7 +134,8 @@ pub struct LinkStatus {
     /// nothing to apply.
     pub behind_ms: Option<u64>,
     /// Number of changes here that the other Region has not applied, as far as this node knows.
-    /// They would be lost with this Region. At most 100,000 are counted.
+    /// They would be lost with this Region. At most 100,000 are counted. A key whose objects are
+    /// missing there counts as one.
     pub unshipped: u64,
     /// Age of the oldest unshipped change, in milliseconds.
     pub unshipped_ms: Option<u64>,
@@ -210,8 +214,13 @@ impl Links {
                  endpoints. Stop one of the two. To keep the copy, add its peer bundle here"
                     .to_owned()
             });
-            let mut unshipped = state.feed_after(applied).take(UNSHIPPED_MAX);
-            let oldest = unshipped.next();
+            let mut unshipped = state.feed_after(applied).take(UNSHIPPED_MAX).peekable();
+            let oldest = unshipped.peek().map(|row| row.last_change().1);
+            let incomplete = link.missing_objects.listed().filter_map(|it| state.multi_region(&it));
+            let incomplete = Vec::from_iter(
+                incomplete.filter(|row| row.feed_index <= applied).map(|row| row.changed_at),
+            );
+            let oldest = incomplete.iter().copied().chain(oldest).min();
             let missing = || state.missing_objects(&peer.region, None);
             let behind = link
                 .head
@@ -233,8 +242,8 @@ impl Links {
                 // The other Region can send any time, so the subtraction must not overflow.
                 behind_ms: (behind > 0)
                     .then(|| age(link.now_ms.saturating_sub(peer.cursor.made.0))),
-                unshipped: unshipped.count() as u64 + u64::from(oldest.is_some()),
-                unshipped_ms: oldest.map(|row| age(region_now_ms - row.last_change().1.0)),
+                unshipped: (unshipped.count() + incomplete.len()) as u64,
+                unshipped_ms: oldest.map(|made| age(region_now_ms - made.0)),
             }
         };
         state.peer_regions().map(status).collect()

@@ -108,6 +108,33 @@ pub struct PullRequest {
     /// Index of the last change in the feed of the requesting Region.
     #[serde(with = "codec::Since::<18>")]
     pub own_head: u64,
+    /// The keys for which the requesting Region has applied a change, but not stored all objects.
+    #[serde(with = "codec::Since::<19>")]
+    pub missing_objects: MissingObjects,
+}
+
+/// The keys for which a Region lacks objects of another one, because they are on their way or exceed a budget.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct MissingObjects(BTreeSet<KeyId>);
+
+impl MissingObjects {
+    /// A list of this length stands for all keys.
+    const KEYS_MAX: usize = 256;
+
+    pub(crate) fn new(keys: impl Iterator<Item = KeyId>) -> Self {
+        Self(keys.take(Self::KEYS_MAX).collect())
+    }
+
+    /// Returns whether objects of this key may be missing.
+    #[must_use]
+    pub fn includes(&self, key: KeyId) -> bool {
+        self.0.len() >= Self::KEYS_MAX || self.0.contains(&key)
+    }
+
+    /// Returns the keys that are listed.
+    pub fn listed(&self) -> impl Iterator<Item = KeyId> {
+        self.0.iter().copied().take(Self::KEYS_MAX)
+    }
 }
 
 /// The response to a [`RegionRequest`].
@@ -318,6 +345,7 @@ mod tests {
             awaits_backup: true,
             without_keys: true,
             own_head: 9,
+            missing_objects: MissingObjects([KeyId::from_parts(true, [4; 16])].into()),
         };
         let page = FeedPage {
             history: [1; 16],

@@ -25,8 +25,8 @@ use keyward_state::{
 use crate::exchange::exchange;
 use crate::link::Links;
 use crate::messages::{
-    FeedPage, PullRequest, RegionRequest, RegionResponse, SealedMaterial, SealedSecret,
-    WantedMaterials,
+    FeedPage, MissingObjects, PullRequest, RegionRequest, RegionResponse, SealedMaterial,
+    SealedSecret, WantedMaterials,
 };
 use known_bugs::{sabotage_received_principals, sabotage_received_views};
 use secrets::RenewalPass;
@@ -313,6 +313,9 @@ impl<L: LocalRegion> Puller<L> {
             awaits_backup: state.holds_up_rotation_of(&peer.region),
             without_keys: false,
             own_head: if on(Bug::RotationIgnoresPromotion) { 0 } else { state.feed_head() },
+            missing_objects: MissingObjects::new(
+                state.missing_objects(&peer.region, None).map(|it| it.key),
+            ),
         }
     }
 

@@ -9,6 +9,7 @@ pub(crate) mod forwarding;
 mod identity_events;
 mod local;
 mod materials;
+mod objects;
 pub(crate) mod operator;
 pub(crate) mod peer_requests;
 pub(crate) mod replicas;

@@ -287,4 +287,7 @@ pub(crate) struct LinkReport {
     pub(crate) unshipped_ms: Option<u64>,
     /// The position in this Region's feed up to which the other Region has applied all changes.
     pub(crate) taken: Cursor,
+    /// The keys whose objects the other Region has not all stored.
+    #[serde(with = "keyward_state::codec::Since::<19>")]
+    pub(crate) missing_objects: keyward_regions::MissingObjects,
 }

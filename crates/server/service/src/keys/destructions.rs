@@ -2,8 +2,9 @@
 //! that a lost change may have cancelled, or that passed while nobody could cancel it.
 
 use keyward_audit::Value;
+use keyward_env::LogLimit;
 use keyward_env::sabotage::{Bug, on};
-use keyward_model::{KmsError, Timestamp};
+use keyward_model::{KeyId, KmsError, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{Command, Destruction, ObjectCommand, State};
 
@@ -72,6 +73,8 @@ impl<E: NodeEnv> Keys<E> {
         let doubt_ms = if on(Bug::OldTimerDestroys) { 0 } else { node.time_in_doubt_ms() };
         let due = state.destructions_due(Timestamp(now.0 - doubt_ms));
         let due = due.filter(|due| can_record || due.material.is_none());
+        let due =
+            due.filter(|due| due.material.is_some() || !self.waits_for_objects(state, due.key));
         let due = due.map(|due| (allowed_from(state, &due, since), due));
         let due: Vec<_> =
             due.filter(|(from, _)| *from <= now).take(DESTRUCTIONS_PER_ROUND).collect();
@@ -89,6 +92,17 @@ impl<E: NodeEnv> Keys<E> {
                 tracing::warn!(%key, %error, "failed to delete a key or its material; trying again");
             }
         }
+    }
+
+    /// Returns whether the deletion of a key must wait until another Region has its objects, and logs that.
+    fn waits_for_objects(&self, state: &State, key: KeyId) -> bool {
+        static LIMIT: LogLimit = LogLimit::new();
+        let Some(region) = self.links.delays_deletion(state, key) else { return false };
+        // Once a minute, since this can last for days.
+        if LIMIT.allow(self.host.boot_now() / 60).is_some() {
+            tracing::warn!(%key, %region, "a deletion waits until the primary's Region has the key's objects: see `keyward region status` there");
+        }
+        true
     }
 
     /// Purges the destroyed objects that are due, with the same caution.
@@ -131,6 +145,7 @@ impl<E: NodeEnv> Keys<E> {
         deadline: std::time::Duration,
     ) -> Result<(), KmsError> {
         let Some(material) = material else {
+            self.links.check_objects_for_deletion(state, key, deadline).await?;
             self.host.change(deadline, Command::DeleteKey { key, date }).await?;
             tracing::info!(%key, "a key was permanently deleted");
             self.trails.record_applied_changes();
@@ -148,7 +163,6 @@ impl<E: NodeEnv> Keys<E> {
 
 #[cfg(test)]
 mod tests {
-    use keyward_model::KeyId;
     use keyward_state::{HistoryCause, HistoryStart};
 
     use super::*;

@@ -13,6 +13,7 @@ use keyward_state::{ChangeToken, Command, InitialProperties, State, default_key_
 use super::Keys;
 use super::context::CallContext;
 use super::metadata::metadata;
+use crate::host::invocation::is_repeated;
 use crate::messages::LeaderCommand;
 use crate::resolve;
 use crate::resolve::region_name;
@@ -76,6 +77,9 @@ impl<E: NodeEnv> Keys<E> {
     ) -> Result<UpdatePrimaryRegionResponse, KmsError> {
         let to = region_name(&request.primary_region)?;
         let key = ctx.key()?.key.id;
+        if !is_repeated() {
+            self.links.check_objects_for_move(ctx.state, &[key], &to, ctx.deadline).await?;
+        }
         let mut offer = [0; 16];
         self.host.entropy.fill(&mut offer);
         let command = Command::OfferPrimary { key, to: to.clone(), offer };
@@ -113,7 +117,9 @@ impl<E: NodeEnv> Keys<E> {
             let peer = ctx.state.peer_region(region);
             let taken = link.filter(|link| link.taken.history == ctx.state.history_id());
             let has_all = region == ctx.region
-                || taken.is_some_and(|link| link.taken.index >= row.feed_index);
+                || taken.is_some_and(|link| {
+                    link.taken.index >= row.feed_index && !link.missing_objects.includes(row.key)
+                });
             KeyReplica {
                 region: region.to_string(),
                 arn: key_arn(region, permitted.key.account, permitted.key.id),

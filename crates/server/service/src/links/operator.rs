@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyward_model::{ErrorCode, KeyId, KeyState, KmsError, Region, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_regions::LinkStatus;
+use keyward_regions::{LinkStatus, MissingObjects};
 use keyward_state::{
     ChangeToken, Command, Cursor, InitialProperties, LinkTrust, MultiRegionKey, PeerRegion,
     Reconciliation, RegionKey, RegionVersion, State,
@@ -233,6 +233,10 @@ impl<E: NodeEnv> RegionLinks<E> {
         let (links, state) = (self.link_status(), self.host.node.state());
         let report = |link: LinkStatus| LinkReport {
             taken: self.links.applied(&link.region, &state),
+            missing_objects: match state.version() >= RegionVersion::MISSING_OBJECTS {
+                true => self.links.get(&link.region).missing_objects,
+                false => MissingObjects::default(),
+            },
             region: link.region,
             last_contact_ms: link.last_contact_ms,
             last_pull_ms: link.last_pull_ms,
@@ -383,6 +387,7 @@ impl<E: NodeEnv> RegionLinks<E> {
         };
         let keys: Vec<KeyId> =
             state.multi_region_keys().filter(movable).map(|row| row.key).collect();
+        self.check_objects_for_move(&state, &keys, to, deadline).await?;
         let mut offered = 0;
         for chunk in keys.chunks(OFFERS_IN_FLIGHT_MAX) {
             let mut offers = Vec::with_capacity(chunk.len());

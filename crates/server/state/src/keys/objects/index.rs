@@ -133,6 +133,13 @@ impl KeysPart {
         of_key.into_iter().flat_map(move |it| it.by_change.range(range)).map(|(_, object)| object)
     }
 
+    /// Returns the place in the feed at which an object of a multi-Region key has last changed, or zero.
+    #[must_use]
+    pub fn last_object_change(&self, key: KeyId) -> u64 {
+        let last = self.objects.of_keys.get(&key).and_then(|it| it.by_change.last());
+        last.map_or(0, |(index, _)| *index)
+    }
+
     /// Returns how many objects of a key are not destroyed.
     #[must_use]
     pub fn object_count(&self, key: KeyId) -> usize {
