@@ -352,9 +352,10 @@ def authority(dev):
 
 @pytest.fixture
 def name(dev):
-    """The name of a key administrator, who has a certificate."""
+    """The name of a key administrator, who has a certificate of the Region, and can get one of an outside authority."""
     name = f"administrator-{next(NUMBERS)}"
-    dev(f"principal create {IAM}:user/{name} --kind administrator --out {name}")
+    dev(f"principal create {IAM}:user/{name} --kind administrator --outside")
+    dev(f"principal renew {IAM}:user/{name} --out {name}")
     return name
 
 
