@@ -18,6 +18,7 @@ from web_identity_support import web_trust
 
 KIND = "awskms:"
 CYCLE = "this Region needs itself to start"
+LAST_ROOT = "is the last root of node 1 that works without this Region"
 
 
 @pytest.fixture(scope="module")
@@ -280,7 +281,9 @@ def test_regions_that_are_each_others_only_root_are_warned(site):
     east(add(options(west, east.directory / "kms")))
     assert not warning(west) and not warning(east)
 
-    east(f"root remove 1 {east.root('file:')['Root']}")
+    assert LAST_ROOT in east.fails(f"root remove 1 {east.root('file:')['Root']}")
+    key = east.directory / "root.key"
+    away = key.rename(east.directory / "away")
     for node, other in [(west, east), (east, west)]:
         words = f"Regions {node.region} and {other.region} are each other's only root"
         wait_until(lambda node=node, words=words: words in warning(node) and CYCLE in node.log.read_text())
@@ -288,11 +291,25 @@ def test_regions_that_are_each_others_only_root_are_warned(site):
     west.restart()
     wait_until(lambda: CYCLE in west.log.read_text())
 
-    east(f"root add 1 file --path {east.directory}/root.key")
+    away.rename(key)
     wait_until(lambda: not warning(west) and not warning(east))
     wait_until(lambda: "no longer needs itself" in west.log.read_text())
     west.kill()
     east.kill()
+
+
+def test_the_last_root_that_works_without_the_region_stays(site):
+    node = site.machine().initialize()
+    file, own = node.root("file:")["Root"], options(node, node.directory / "kms")
+    assert LAST_ROOT in node.fails(f"root rotate 1 {file} {flags(own)}")
+    assert LAST_ROOT in node.fails(f"root remove 1 {file}")
+    node.restart()
+    assert node.decrypts()
+
+    node(f"root rotate 1 {file} file --path {node.directory}/second.key")
+    node(f"root remove 1 {node.root('awskms:')['Root']}")
+    node.restart()
+    assert node.decrypts()
 
 
 def test_a_root_that_does_not_work_hides_no_cycle(site):
@@ -321,12 +338,12 @@ def test_a_region_is_its_own_root_only_if_no_majority_has_another(site):
     assert "belongs to node 1" in first.fails(f"root add 2 file --path {first.directory}/root.key")
     assert len(first("root list")["Roots"]) == 3
 
-    def rotate(number, machine):
-        [old] = [row["Root"] for row in first("root list")["Roots"] if row["Node"] == number]
-        result = first.run(f"root rotate {number} {old} {flags(root | {'path': machine.directory / 'kms'})}")
-        assert result.returncode == 0, result.stderr
-        return result.stderr
+    def lose_file_root(number, machine):
+        first(f"root add {number} {flags(root | {'path': machine.directory / 'kms'})}")
+        (machine.directory / "root.key").unlink()
+        wait_until(lambda: (number, "failing") in [(it["Node"], it["Health"]) for it in first("root list")["Roots"]])
+        return warning(first)
 
-    assert not rotate(2, others[0])
-    assert f"warning: Region {REGION} is its own only root" in rotate(3, others[1])
+    assert not lose_file_root(2, others[0])
+    assert f"Region {REGION} is its own only root" in lose_file_root(3, others[1])
     wait_until(lambda: CYCLE in first.log.read_text())

@@ -84,7 +84,7 @@ reasons! {
     InvitationEnded,
     /// The clock of a new node is too far from the Region's.
     ClockOffset,
-    /// The node would have no root left.
+    /// The node would have no root left with which it can start.
     LastRoot,
     /// A member does not respond, or cannot run the new Region version.
     MemberNotReady,

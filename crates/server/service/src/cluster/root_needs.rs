@@ -7,7 +7,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use keyward_hsm::RootKind;
+use keyward_hsm::{RootId, RootKind};
 use keyward_model::NodeId;
 use keyward_model::root_needs::NEEDS_MAX;
 use keyward_raft::NodeEnv;
@@ -73,6 +73,11 @@ impl<E: NodeEnv> Cluster<E> {
         let voters = members.iter().filter(|member| member.voter);
         let voters: Vec<_> = voters.map(|member| nodes.get(&member.node)).collect();
         Some((own, needs_of_region(&voters)))
+    }
+
+    /// Returns whether a root of this node opens only while this Region runs.
+    pub(super) fn needs_own_region(&self, root: &RootId) -> bool {
+        self.region_needs().is_some_and(|(own, _)| self.roots.needs(root).contains(&own))
     }
 
     /// Returns the value of the header `keyward-needs` for this Region's responses.

@@ -406,6 +406,17 @@ impl<E: NodeEnv> Cluster<E> {
             ))
             .because(Reason::LastRoot));
         }
+        if !self.needs_own_region(&root)
+            && sufficient.iter().all(|other| self.needs_own_region(&other.id))
+        {
+            return Err(invalid_state(format!(
+                "{root} is the last root of node {} that works without this Region, so the node \
+                 could not start while the Region is down: add a root that does not need this \
+                 Region first (`keyward root add`)",
+                self.host.node.id()
+            ))
+            .because(Reason::LastRoot));
+        }
         self.roots.forget(root.clone()).await.map_err(invalid_state)?;
         match self.host.hsm.remove_root(&root) {
             Ok(()) | Err(HsmError::NoSuchRoot(_)) => {}
