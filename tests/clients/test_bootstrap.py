@@ -14,6 +14,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec, rsa
 from environment import without_settings
+from node_keys import clear_keys
 from processes import Process, probe
 from support import ACCOUNT, REGION, TIMEOUT_SECONDS, accepts_connections, reserve_ports, run, wait_until
 
@@ -206,9 +207,11 @@ def test_killed_peers_end_in_one_region(site):
     for node, line in [(founder, "this node founds the Region"), (second, "enters it"), (third, "enters it")]:
         wait_until(lambda node=node, line=line: line in node.log.read_text())
         node.kill()
+        assert not clear_keys(node.volume)
         node.start()
     site.form()
     assert len({(node.volume / "ca.pem").read_bytes() for node in site.nodes}) == 1
+    assert not any(clear_keys(node.volume) for node in site.nodes)
 
 
 def test_a_founder_that_fails_midway_starts_over(site):

@@ -460,7 +460,7 @@ impl<K: SigningKey> Authority<K> {
             }
             // No API accepts this key usage, so the certificate cannot authenticate a caller.
             Subject::Snapshot(..) => vec![ExtendedKeyUsagePurpose::CodeSigning],
-            Subject::Node(_) | Subject::JoiningNode(_) => {
+            Subject::Node(_) | Subject::JoiningNode(_) | Subject::LockedNode(_) => {
                 vec![ExtendedKeyUsagePurpose::ServerAuth, ExtendedKeyUsagePurpose::ClientAuth]
             }
         };

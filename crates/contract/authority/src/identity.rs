@@ -11,6 +11,10 @@ pub const NODE_URN: &str = "urn:keyward:node:";
 /// `urn:keyward:joining-node:<id>`.
 pub const JOINING_NODE_URN: &str = "urn:keyward:joining-node:";
 
+/// Prefix of the URI that identifies a node while it waits for the shares of its root:
+/// `urn:keyward:locked-node:<id>`.
+pub const LOCKED_NODE_URN: &str = "urn:keyward:locked-node:";
+
 /// Prefix of the URI that identifies an invitation: `urn:keyward:invitation:<id>`.
 pub const INVITATION_URN: &str = "urn:keyward:invitation:";
 
@@ -31,6 +35,8 @@ pub enum Subject {
     Node(NodeId),
     /// An invited machine that is not a member yet.
     JoiningNode(NodeId),
+    /// A node that waits for the shares of its root.
+    LockedNode(NodeId),
     /// An invitation.
     Invitation([u8; 16]),
     /// A Region, for connections to other Regions.
@@ -45,6 +51,7 @@ impl Subject {
             Self::Principal(arn) => arn.to_string(),
             Self::Node(node) => format!("{NODE_URN}{node}"),
             Self::JoiningNode(node) => format!("{JOINING_NODE_URN}{node}"),
+            Self::LockedNode(node) => format!("{LOCKED_NODE_URN}{node}"),
             Self::Invitation(id) => format!("{INVITATION_URN}{}", hex::encode(id)),
             Self::Region(name, id) => format!("{REGION_URN}{name}:{}", hex::encode(id)),
             Self::Snapshot(name, id) => format!("{SNAPSHOT_URN}{name}:{}", hex::encode(id)),
@@ -59,6 +66,9 @@ impl Subject {
         }
         if let Some(node) = uri.strip_prefix(JOINING_NODE_URN) {
             return node.parse().ok().map(Self::JoiningNode);
+        }
+        if let Some(node) = uri.strip_prefix(LOCKED_NODE_URN) {
+            return node.parse().ok().map(Self::LockedNode);
         }
         if let Some(id) = uri.strip_prefix(INVITATION_URN) {
             let mut bytes = [0; 16];
@@ -127,6 +137,7 @@ mod tests {
             Subject::Principal("arn:aws:iam::111122223333:user/a".parse().unwrap()),
             Subject::Node(1),
             Subject::JoiningNode(u64::MAX),
+            Subject::LockedNode(2),
             Subject::Invitation(id),
             Subject::Region(region.clone(), id),
             Subject::Snapshot(region, id),

@@ -16,6 +16,8 @@ pub enum PeerRole {
     NewLearner,
     /// An invited machine that is not a learner yet.
     JoiningNode,
+    /// A member that waits for the shares of its root, with the key that it has for that.
+    LockedNode,
     /// A node that was removed, or an invited machine that never became a learner.
     RemovedNode,
     /// A machine with the certificate of an invitation.
@@ -45,6 +47,8 @@ pub enum PeerAction {
     /// Sends an operator's command to the leader or to another node. The sender has authorized the
     /// operator.
     Operate,
+    /// Passes on an operator's command that lists the roots, or that submits a share of one.
+    Unlock,
     /// Requests shares of quotas from the leader.
     ShareQuotas,
     /// Reads the feed of changes to multi-Region keys and principals.
@@ -65,7 +69,7 @@ pub enum PeerAction {
 
 impl PeerAction {
     /// All actions.
-    pub const ALL: [Self; 14] = [
+    pub const ALL: [Self; 15] = [
         Self::Consensus,
         Self::ConfirmDisk,
         Self::ReadStatus,
@@ -73,6 +77,7 @@ impl PeerAction {
         Self::Propose,
         Self::FetchDomainKeys,
         Self::Operate,
+        Self::Unlock,
         Self::ShareQuotas,
         Self::ReadFeed,
         Self::FetchKeyMaterial,
@@ -98,6 +103,7 @@ impl PeerRole {
                     | A::Propose
                     | A::FetchDomainKeys
                     | A::Operate
+                    | A::Unlock
                     | A::ShareQuotas
             ),
             Self::UnknownNode => {
@@ -108,6 +114,7 @@ impl PeerRole {
                 A::ConfirmDisk | A::ReadStatus | A::RenewLease | A::Propose | A::FetchDomainKeys
             ),
             Self::JoiningNode => matches!(action, A::FetchDomainKeys),
+            Self::LockedNode => matches!(action, A::Unlock),
             // The response says that the node was removed, and the node stops.
             Self::RemovedNode => matches!(action, A::ConfirmDisk),
             Self::Invitation => matches!(action, A::Join | A::Enter),
@@ -133,6 +140,7 @@ mod tests {
             R::UnknownNode,
             R::NewLearner,
             R::JoiningNode,
+            R::LockedNode,
             R::RemovedNode,
             R::Invitation,
             R::LinkedRegion,
@@ -150,6 +158,7 @@ mod tests {
                     &[R::Member, R::UnknownNode, R::NewLearner, R::JoiningNode]
                 }
                 PeerAction::Operate | PeerAction::ShareQuotas => &[R::Member],
+                PeerAction::Unlock => &[R::Member, R::LockedNode],
                 PeerAction::ReadFeed
                 | PeerAction::FetchKeyMaterial
                 | PeerAction::FetchAccessKeySecrets

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
+use keyward_authority::{Subject, subject_of};
 use keyward_env::{Env, RealEnv};
 use rustls::client::WebPkiServerVerifier;
 use rustls::time_provider::TimeProvider;
@@ -16,6 +17,7 @@ use tokio::io::ReadBuf;
 use tokio::net::TcpStream;
 use tokio_rustls::client::TlsStream;
 use tokio_rustls::{Connect, TlsConnector};
+use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::files::{TlsError, tls_error};
 use super::verifier::{CertificateVerifier, HandshakeClock};
@@ -59,13 +61,21 @@ pub fn region_connector(
     connector(roots, chain, key, clock)
 }
 
-/// Opens a TLS connection to `host`.
+/// Opens a TLS connection to `host`. Rejects a locked node, whose key is on its disk in clear.
 pub async fn connect(
     connector: &TlsConnector,
     host: &str,
     port: u16,
 ) -> io::Result<TlsStream<TcpStream>> {
-    begin_handshake(connector, host, port).await?.await
+    let stream = begin_handshake(connector, host, port).await?.await?;
+    let leaf = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
+    let leaf = leaf.and_then(|der| X509Certificate::from_der(der).ok());
+    match leaf.and_then(|(_, leaf)| subject_of(&leaf)) {
+        Some(Subject::LockedNode(_)) => {
+            Err(io::Error::other(format!("{host}:{port} waits for the shares of its root")))
+        }
+        _ => Ok(stream),
+    }
 }
 
 /// Opens a TLS connection to `host`, which must begin to answer within `answer_timeout`.

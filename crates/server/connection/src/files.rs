@@ -34,8 +34,7 @@ impl TlsFiles {
     /// The list is empty if the file cannot be parsed.
     #[must_use]
     pub fn chain(&self) -> Vec<Vec<u8>> {
-        let chain = certificates(&self.certificate, "the node's certificate").unwrap_or_default();
-        chain.iter().map(|der| der.to_vec()).collect()
+        chain_of(&self.certificate)
     }
 
     /// Returns the node's private key, DER.
@@ -94,6 +93,13 @@ pub(super) fn certificates(
         .collect::<Result<_, _>>()
         .map_err(|e| tls_error(what)(&e))?;
     if list.is_empty() { Err(tls_error(what)(&"the file has no certificate")) } else { Ok(list) }
+}
+
+/// Returns the certificates of a chain (PEM) as DER. The list is empty if it cannot be parsed.
+#[must_use]
+pub fn chain_of(certificate: &[u8]) -> Vec<Vec<u8>> {
+    let chain = certificates(certificate, "the node's certificate").unwrap_or_default();
+    chain.iter().map(|der| der.to_vec()).collect()
 }
 
 /// Returns when the validity of a certificate (PEM) begins and ends.

@@ -28,6 +28,8 @@ pub enum PeerIdentity {
     RemovedNode(NodeId),
     /// An invited machine with the certificate that it joined with. It takes no part in consensus.
     JoiningNode(NodeId),
+    /// A node that waits for the shares of its root. It may only pass on commands that unlock roots.
+    LockedNode(NodeId),
     /// A machine that presents an invitation to join.
     Invitation(InvitationId),
     /// A node of another Region, which an operator approved.
@@ -58,6 +60,7 @@ impl fmt::Display for PeerIdentity {
             Self::Node(node) => write!(f, "node {node}"),
             Self::RemovedNode(node) => write!(f, "node {node}, which was removed"),
             Self::JoiningNode(node) => write!(f, "joining node {node}"),
+            Self::LockedNode(node) => write!(f, "node {node}, which is locked"),
             Self::Invitation(id) => write!(f, "invitation {}", hex::encode(id)),
             Self::Region(region, _) => write!(f, "Region {region}"),
             Self::Unrecognized(_) => f.write_str("an unrecognized peer"),
@@ -106,16 +109,39 @@ impl PeerInfo {
             _ => false,
         }
     }
+
+    /// Returns whether the peer claims to be a node, with a key that the node has replaced.
+    #[must_use]
+    pub fn has_replaced_key(&self, own: &Node<RealEnv>) -> bool {
+        match self.identity {
+            PeerIdentity::Node(node) | PeerIdentity::JoiningNode(node) => {
+                is_replaced(own, node, &self.node_key)
+            }
+            _ => false,
+        }
+    }
+}
+
+fn is_replaced(own: &Node<RealEnv>, node: NodeId, key: &[u8]) -> bool {
+    own.state().replaced_keys(node).any(|it| it.former == fingerprint(key))
 }
 
 /// Returns whether `own` accepts `key` as the public key of `node`. Returns `None` if `own` checks
 /// node keys, has none on record for `node`, and is not still waiting to learn the members.
 pub(super) fn is_accepted(own: &Node<RealEnv>, node: NodeId, key: &[u8]) -> Option<bool> {
+    if is_replaced(own, node, key) {
+        return Some(false);
+    }
     if !own.checks_node_keys() {
         return Some(true);
     }
     // An old state leads a joining node to the addresses of retired ones.
     let Some(known) = own.key_of(node) else { return own.expects_members().then_some(false) };
+    if !own.expects_members()
+        && own.state().open_key_replacement(node).is_some_and(|it| it.next == fingerprint(key))
+    {
+        return Some(true);
+    }
     Some(match known {
         NodeKey::Certified(it) => is_serial_of(&it.serial, &Subject::Node(node), key, it.not_after),
         NodeKey::Invited(known) => known == fingerprint(key),
@@ -162,6 +188,12 @@ impl Terminator {
             Some(Subject::JoiningNode(node)) if own == Some(IssuedBy::Latest) => {
                 PeerIdentity::JoiningNode(node)
             }
+            Some(Subject::LockedNode(node)) if own == Some(IssuedBy::Latest) => {
+                PeerIdentity::LockedNode(node)
+            }
+            Some(Subject::LockedNode(_)) => unrecognized(
+                "the certificate of the locked node is not from the Region's current authority",
+            ),
             Some(Subject::Invitation(id)) if own == Some(IssuedBy::Latest) => {
                 PeerIdentity::Invitation(id)
             }

@@ -52,7 +52,7 @@ pub use bootstrap::{
 };
 pub use connection::Connection;
 pub use connector::{connect, region_connector};
-pub use files::{PrivateKeyPem, TlsError, TlsFiles, is_renewal, node_of, validity_of};
+pub use files::{PrivateKeyPem, TlsError, TlsFiles, chain_of, is_renewal, node_of, validity_of};
 pub use identity::{CertifiedPrincipal, PeerIdentity, PeerInfo};
 pub use limits::{ConnectionLimits, IdentityLimits, PendingHandshake, Reservation, Resource};
 pub use proxies::{Networks, Proxies};
@@ -60,6 +60,6 @@ pub use rejections::REJECTION_REASONS;
 pub use server_certificate::ServerCertificate;
 pub use settings::{Limits, validate_shared_names};
 pub use socket::skip_proxy_header;
-pub use terminator::Terminator;
+pub use terminator::{IfLocked, Terminator};
 pub use trust::{RegionAuthorities, TrustedAuthorities, TrustedRegion};
 pub use verifier::HandshakeClock;

@@ -20,7 +20,7 @@ use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::PeerIdentity;
 use super::connector::{connect_nearby, connector};
-use super::files::{TlsError, TlsFiles, tls_error};
+use super::files::{TlsError, TlsFiles, certificates, tls_error};
 use super::trust::{OutsideVerifier, RegionAuthorities, TrustedAuthorities};
 use super::verifier::{CertificateVerifier, HandshakeClock};
 use crate::backlog::Backlog;
@@ -46,6 +46,15 @@ pub struct Terminator {
     pub(super) backlog: Arc<Backlog>,
     /// The number of times that the TLS files were replaced.
     replacements: Arc<AtomicU64>,
+}
+
+/// What happens to a connection if the node at its other end waits for the shares of its root.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub enum IfLocked {
+    /// The connection fails. A copy of that node's disk is enough to answer like it.
+    Fail,
+    /// The connection is made.
+    Connect,
 }
 
 /// The TLS configuration for one set of trusted authorities. It is replaced when Regions are linked
@@ -126,7 +135,9 @@ impl TlsContext {
     /// certificates are checked by serial number.
     pub(super) fn authority_of(&self, identity: &PeerIdentity) -> Vec<u8> {
         match identity {
-            PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) => self.own.latest.clone(),
+            PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) | PeerIdentity::LockedNode(_) => {
+                self.own.latest.clone()
+            }
             PeerIdentity::Region(region, _) => {
                 let regions = &self.trusted.regions;
                 let found = regions.iter().find(|other| other.region == *region);
@@ -235,17 +246,17 @@ impl Terminator {
         self.context.load().own.latest == certificate
     }
 
-    /// Checks that the node's Region issued the node's certificate. Peers would reject any other
-    /// certificate, and an error at the start is easier to find.
+    /// Checks that the node's Region issued the node's certificate (PEM). Peers would reject any
+    /// other certificate, and an error at the start is easier to find.
     ///
     /// # Errors
     /// Fails if another authority issued the certificate, or if it cannot be parsed.
-    pub fn check(&self, state: &State) -> Result<(), TlsError> {
+    pub fn check_certificate(&self, state: &State, chain: &[u8]) -> Result<(), TlsError> {
         if state.region.is_some() {
             self.set_trusted(|| TrustedAuthorities::of(state));
         }
         let wrong = tls_error("the node's certificate");
-        let (chain, _) = self.files.lock().chain_and_key()?;
+        let chain = certificates(chain, "the node's certificate")?;
         let (leaf, intermediates) =
             chain.split_first().ok_or_else(|| wrong(&"the file has no certificate"))?;
         let (_, leaf) = X509Certificate::from_der(leaf).map_err(|e| wrong(&e))?;
@@ -264,6 +275,7 @@ impl Terminator {
         host: &str,
         port: u16,
         answer_timeout: Duration,
+        locked: IfLocked,
     ) -> io::Result<tokio_rustls::client::TlsStream<TcpStream>> {
         let connector = self.context.load().connector.clone();
         let stream = connect_nearby(&connector, host, port, answer_timeout).await?;
@@ -284,6 +296,12 @@ impl Terminator {
                     _ => Ok(stream),
                 }
             }
+            Some(PeerIdentity::LockedNode(found)) if found == node => match locked {
+                IfLocked::Connect => Ok(stream),
+                IfLocked::Fail => {
+                    Err(io::Error::other(format!("node {node} waits for the shares of its root")))
+                }
+            },
             Some(other) => {
                 static LIMIT: LogLimit = LogLimit::new();
                 let why = format!("{host}:{port} is {other}, not node {node}");

@@ -8,7 +8,7 @@ mod operator;
 mod recovery;
 mod restore;
 mod restore_error;
-mod running_members;
+pub(crate) mod running_members;
 mod verify;
 
 use std::path::PathBuf;

@@ -26,7 +26,7 @@
 //! * `root/`: one file or directory for each root provider. `watch.rs` stops the use of keys if no
 //!   root responds for too long.
 //! * `reseal.rs` sends domain keys to another node, and `transfer.rs` key material to another
-//!   Region. `recovery.rs` seals domain keys to a recovery key.
+//!   Region. `recovery.rs` seals domain keys to a recovery key. `node_key.rs` has the node's sealed TLS key.
 //!
 //! # Scope
 //! This crate has no network, consensus, authorization or account code. It reads and writes only
@@ -35,7 +35,7 @@
 //!
 //! # Invariants
 //! * A command returns in clear only what a caller gets or holds: plaintexts, data keys, and its own
-//!   credentials. A root gets the domain keys that it wraps, and a store's driver its credential. A new
+//!   credentials. The node gets its own TLS key. A root gets the domain keys that it wraps, and a store's driver its credential. A new
 //!   [`RecoverySecret`] leaves the crate too, to be kept offline.
 //! * [`Secret`], [`SecretVec`], [`BackingKey`] and [`ResealSecret`] have no
 //!   `Debug`, `Display`, `Clone` or `Serialize`, and are wiped on drop.
@@ -63,6 +63,7 @@ mod import;
 mod kdf;
 mod known_answers;
 mod material;
+mod node_key;
 mod operation;
 mod process;
 mod provider;
@@ -102,6 +103,7 @@ pub use keyward_sealed::{
 };
 pub use known_answers::test_algorithms;
 pub use material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial};
+pub use node_key::NodeKeyCopy;
 pub use operation::{KeyOperation, KeyOutput};
 pub use process::harden_process;
 pub use provider::{

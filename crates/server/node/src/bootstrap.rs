@@ -29,7 +29,7 @@ pub use self::inputs::public_key;
 use self::responder::{Responder, Role};
 pub use self::section::BootstrapSection;
 use crate::config::Config;
-use crate::setup::record::{Record, has_stores};
+use crate::setup::record::{PrivateKey, Record, has_stores};
 use crate::setup::{entry, preflight};
 
 /// The interval between attempts to enter, after the Region has rejected one.
@@ -68,7 +68,7 @@ pub async fn wait(config: &Config, stop: &mut BoxFuture<'_, ()>) -> Result<Optio
                     let next =
                         "move its files aside: a node that founds or joins needs it for itself";
                     preflight::check_empty(config).map_err(|failure| failure.next(next))?;
-                    Record::new(config)?
+                    Record::new(config)
                 }
             };
             if is_draft {
@@ -106,7 +106,13 @@ impl Start {
         let admissions = match self {
             Self::AsFounder(draft) => draft.found(config, kms).await?,
             Self::AsMember(None) => Vec::new(),
-            Self::AsMember(Some(record)) if record.entry.is_some() => {
+            Self::AsMember(Some(mut record)) if record.entry.is_some() => {
+                if let Some(entry) = &mut record.entry
+                    && entry.invitation_key.0.is_empty()
+                {
+                    let own = tls.files().private_key_der().map_err(Failure::from_error)?;
+                    entry.invitation_key = PrivateKey(own.to_vec());
+                }
                 RealEnv.spawn(enter(*record, Arc::clone(kms)));
                 Vec::new()
             }

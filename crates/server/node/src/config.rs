@@ -178,7 +178,7 @@ mod region_text {
 pub struct TlsSection {
     /// The node's certificate.
     pub certificate: PathBuf,
-    /// The node's private key, a file with mode 0600.
+    /// The node's private key, which its roots seal, in a file with mode 0600.
     pub private_key: PathBuf,
     /// The Region's certificate authority.
     pub authority: PathBuf,

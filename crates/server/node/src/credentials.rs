@@ -23,13 +23,11 @@ pub const RENEWED: &str = "node-certificate.pem";
 /// In the data directory.
 const QUEUED_OPERATOR: &str = "queued-operator.json";
 
-/// Replaces the configured certificate by the renewed one, if both are for the same node and key.
-pub fn with_renewed(files: TlsFiles, config: &Config) -> TlsFiles {
+/// Replaces a certificate (PEM) by the renewed one, if both are for the same node and key.
+pub fn with_renewed(certificate: Vec<u8>, config: &Config) -> Vec<u8> {
     match fs::read(config.node.data.join(RENEWED)) {
-        Ok(renewed) if is_renewal(&files.certificate, &renewed) => {
-            TlsFiles { certificate: renewed, ..files }
-        }
-        _ => files,
+        Ok(renewed) if is_renewal(&certificate, &renewed) => renewed,
+        _ => certificate,
     }
 }
 

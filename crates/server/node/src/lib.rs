@@ -13,7 +13,8 @@
 //!   `unwritable.rs` reports a disk that has stopped it.
 //! * With `bootstrap.rs`, a node creates a Region or joins one by itself. `setup.rs` has the steps that it
 //!   shares with the commands for that.
-//! * `roots.rs` keeps the node's roots open. `recovery_key.rs` has the files of the key that opens backups.
+//! * `roots.rs` keeps the node's roots open, and `node_key.rs` has the TLS key that they seal.
+//!   `recovery_key.rs` has the files of the key that opens backups.
 //! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
 //!   custom key stores. Both connect through `outbound.rs`.
 //! * `rehearsal.rs` keeps a copy that only tests a backup on its machine.
@@ -33,6 +34,7 @@ mod fuzz;
 mod health;
 mod issuer_client;
 mod metric_help;
+pub mod node_key;
 mod notify;
 pub mod observe;
 mod old_metrics;

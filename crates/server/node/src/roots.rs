@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
-    Hsm, HsmError, ROOTS_MAX, RootError, RootId, RootProvider, SecretVec, ShamirRoot, Shares,
-    Sharing,
+    ArenaConfig, Hsm, HsmConfig, HsmError, ROOTS_MAX, RootError, RootId, RootProvider, SecretVec,
+    ShamirRoot, Shares, Sharing,
 };
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::{PrincipalArn, Reason};
@@ -175,12 +175,36 @@ fn read_root_sections(path: &Path) -> Result<Vec<RootSpec>, Failure> {
     Ok(record.root.iter().map(RecordedRoot::complete).collect())
 }
 
-/// Opens the root that the configuration names. Creates it if the node has never started. Blocks.
-pub fn open_first_root(config: &Config) -> Result<Arc<dyn RootProvider>, Failure> {
-    Ok(open_configured(config)?.provider)
+/// The root that [`open_first_root`] has opened for the node's first start, by its location. Opening
+/// it again could ask for its passphrase a second time.
+static PROMPTED: Mutex<BTreeMap<String, Arc<dyn RootProvider>>> = Mutex::new(BTreeMap::new());
+
+/// Returns an HSM with the root that the configuration names. Creates that root if the node has never
+/// started. Blocks.
+pub fn open_first_root(config: &Config) -> Result<Arc<Hsm>, Failure> {
+    keyward_hsm::harden_process().map_err(Failure::from_error)?;
+    let root = open_configured(config)?.provider;
+    if matches!(&config.root, RootSpec::Passphrase(it) if it.credential.is_none()) {
+        PROMPTED.lock().insert(config.root.location(), Arc::clone(&root));
+    }
+    new_hsm(config, vec![root])
+}
+
+/// Returns an HSM with these roots of a node.
+pub fn new_hsm(config: &Config, roots: Vec<Arc<dyn RootProvider>>) -> Result<Arc<Hsm>, Failure> {
+    let arena = ArenaConfig { allow_unlocked: config.hsm.allow_unlocked, ..ArenaConfig::default() };
+    let settings = HsmConfig { cache_max_entries: config.hsm.cache_max_entries, arena };
+    let mut roots = roots.into_iter();
+    let first = roots.next().ok_or_else(|| Failure::new("this node has no root"))?;
+    let hsm = Hsm::new(first, RealEnv.entropy(), &settings).map_err(Failure::from_error)?;
+    roots.try_for_each(|root| hsm.add_root(root)).map_err(Failure::from_error)?;
+    Ok(hsm)
 }
 
 fn open_configured(config: &Config) -> Result<OpenedRoot, Failure> {
+    if let Some(provider) = PROMPTED.lock().remove(&config.root.location()) {
+        return Ok(OpenedRoot { provider, shamir: None, needs: None });
+    }
     if matches!(config.root, RootSpec::Shamir(_)) {
         return Err(Failure::new(
             "a node cannot start with a Shamir root: nobody could take the shares",

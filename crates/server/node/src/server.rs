@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use futures_util::future::{self, FusedFuture, FutureExt};
 use keyward_audit::RealFiles;
-use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles};
+use keyward_connection::{PrivateKeyPem, Terminator};
 use keyward_env::{BoxFuture, Env, LocalBoxFuture, RealEnv};
-use keyward_hsm::{ArenaConfig, EnvClock, Hsm, HsmConfig};
+use keyward_hsm::EnvClock;
 use keyward_model::{NodeId, Timestamp};
 use keyward_raft::{Node, NodeConfig, RocksStore, Transport};
 use keyward_server_aws::{AwsServer, AwsServerConfig};
@@ -27,6 +27,7 @@ use crate::config::Config;
 use crate::credentials::{self, Credentials};
 use crate::development::Development;
 use crate::issuer_client::HttpsIssuers;
+use crate::node_key::{Keys, NodeFiles};
 use crate::roots::{self, Roots};
 use crate::store_connector::{self, StoreConnector, StoreSettings};
 use crate::{aws_certificate, bootstrap, observe};
@@ -41,16 +42,6 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// Reads a private key. Rejects one that other users can read.
 pub(crate) fn read_private_key(path: &Path) -> Result<PrivateKeyPem, Failure> {
     Ok(PrivateKeyPem::new(pem::read_guarded_key(path)?.to_vec()))
-}
-
-/// Reads the certificate files that the configuration names. Prefers the renewed certificate.
-pub fn tls_files(config: &Config) -> Result<TlsFiles, Failure> {
-    let configured = TlsFiles {
-        certificate: pem::read_chain(&config.tls.certificate)?,
-        private_key: read_private_key(&config.tls.private_key)?,
-        authority: pem::read_authorities(&config.tls.authority)?,
-    };
-    Ok(credentials::with_renewed(configured, config))
 }
 
 /// Prints the effective configuration, then checks the files that a node needs to start with it.
@@ -79,9 +70,9 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     if bootstrap::check(config)? {
         return Ok(());
     }
-    let files = tls_files(config)?;
-    node_id(config, &files)?;
-    let tls = Terminator::new(&files).map_err(Failure::from_error)?;
+    let files = NodeFiles::read(config)?;
+    node_id(config, &files.certificate)?;
+    let tls = Terminator::new(&files.without_root()?).map_err(Failure::from_error)?;
     // The state of a member holds the Region's current authority, which may be newer than the file.
     if config.node.data.join("state").exists() {
         // Only a start can tell damage from the writes of a running node.
@@ -95,7 +86,7 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
             }
         };
     }
-    tls.check(&State::default()).map_err(Failure::from_error)
+    tls.check_certificate(&State::default(), &files.certificate).map_err(Failure::from_error)
 }
 
 /// Fails if the data directory belongs to another Region than the configuration.
@@ -111,25 +102,26 @@ fn check_region(config: &Config, of_data: Option<&keyward_model::Region>) -> Res
 }
 
 /// Replaces the certificates of a running node.
-pub struct CertificateReloader {
+struct CertificateReloader {
     id: NodeId,
-    tls: Terminator,
+    keys: Arc<Keys>,
 }
 
 impl CertificateReloader {
     /// Reads the files that `config` names and uses them for new connections. Existing connections
     /// stay open. If a file is invalid, the previous certificates stay in use.
-    pub fn reload(&self, config: &Config) -> Result<(), Failure> {
-        let files = tls_files(config)?;
-        let certified = node_id(config, &files)?;
-        if certified != self.id {
-            let path = config.tls.certificate.display();
-            return Err(Failure::new(format!(
-                "{path} is the certificate of node {certified}, but this is node {}",
-                self.id
-            )));
-        }
-        self.tls.replace(&files).map_err(Failure::from_error)
+    fn reload(&self, config: &Config) -> Result<(), Failure> {
+        self.keys.reload(config, |files| {
+            let certified = node_id(config, &files.certificate)?;
+            if certified != self.id {
+                let path = config.tls.certificate.display();
+                return Err(Failure::new(format!(
+                    "{path} is the certificate of node {certified}, but this is node {}",
+                    self.id
+                )));
+            }
+            Ok(())
+        })
     }
 }
 
@@ -249,15 +241,15 @@ async fn run_node(
         },
         RunMode::Setup => None,
     };
-    let tls = tls_files(&config)?;
-    let id = node_id(&config, &tls)?;
+    let tls = NodeFiles::read(&config)?;
+    let id = node_id(&config, &tls.certificate)?;
     let stores = Arc::new(StoreConnector::new(StoreSettings::load(&config.key_stores)?));
     let timers = config.timers.timers();
     let grpc_server = GrpcServer::bind(ServerConfig {
         listen: config.node.listen,
         region: config.node.region.clone(),
         timers,
-        tls: tls.clone(),
+        tls: tls.without_root()?,
         spool: config.node.data.clone(),
     })
     .await
@@ -301,17 +293,9 @@ async fn run_node(
     for root in &open_roots {
         tracing::info!(root = %root.identity(), kind = root.kind().name(), "opened a root");
     }
-    let hsm_config = HsmConfig {
-        cache_max_entries: config.hsm.cache_max_entries,
-        arena: ArenaConfig { allow_unlocked: config.hsm.allow_unlocked, ..ArenaConfig::default() },
-    };
-    let mut open_roots = open_roots.into_iter();
-    let first = open_roots.next().ok_or_else(|| Failure::new("this node has no root"))?;
-    let hsm = Hsm::new(first, RealEnv.entropy(), &hsm_config).map_err(Failure::from_error)?;
-    for root in open_roots {
-        hsm.add_root(root).map_err(Failure::from_error)?;
-    }
+    let hsm = roots::new_hsm(&config, open_roots)?;
     RealEnv.spawn(hsm.watch_roots(EnvClock::shared(RealEnv), config.hsm.watch()));
+    let keys = Arc::new(Keys::open(&config, &tls, &hsm, grpc_server.terminator()).await?);
     RealEnv.spawn(Arc::clone(&roots).retry(Arc::downgrade(&hsm)));
     if !hsm.is_memory_locked() {
         tracing::warn!("the memory for keys is not locked: see hsm.allow_unlocked");
@@ -323,11 +307,11 @@ async fn run_node(
     }
     let node = start_node(&config, id, transport).await?;
     if let Some(record) = crate::setup::record::Record::load(&config)?
-        && let Some(keys) = record.member_keys()?
+        && let Some(members) = record.member_keys()?
     {
-        node.expect_members(keys);
+        node.expect_members(members);
     }
-    let certificate_reloader = CertificateReloader { id, tls: grpc_server.terminator() };
+    let certificate_reloader = CertificateReloader { id, keys: Arc::clone(&keys) };
     let state = node.state();
     // No listener has accepted a connection yet.
     let is_rehearsal = state.is_rehearsal();
@@ -337,7 +321,7 @@ async fn run_node(
     if development.is_some() {
         Development::check(&config, &state)?;
     }
-    certificate_reloader.tls.check(&state).map_err(|error| {
+    grpc_server.terminator().check_certificate(&state, &tls.certificate).map_err(|error| {
         // The renewed certificate is lost with the data, and the CA file may be newer than the first.
         let if_empty = match state.region {
             Some(_) => "",
@@ -388,6 +372,7 @@ async fn run_node(
     }
     kms.certificates
         .set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
+    kms.cluster.set_key_store(keys);
     let data = config.node.data.clone();
     kms.cluster.set_eraser(Arc::new(move || crate::retired::erase(&data)));
     if config.node.allow_fault_rules || development.is_some() {
@@ -509,13 +494,13 @@ async fn open_trail(config: &Config, id: NodeId) -> Result<Audit, Failure> {
 }
 
 /// Returns the node's id from its certificate. Fails if the configuration names another id.
-pub fn node_id(config: &Config, tls: &TlsFiles) -> Result<NodeId, Failure> {
+pub fn node_id(config: &Config, certificate: &[u8]) -> Result<NodeId, Failure> {
     let path = config.tls.certificate.display();
-    let certified = keyward_connection::node_of(&tls.certificate).ok_or_else(|| {
+    let certified = keyward_connection::node_of(certificate).ok_or_else(|| {
         Failure::new(format!("{path} is not the certificate of a node"))
             .next("`keyward cluster init` and `keyward cluster join` create one")
     })?;
-    if let Some((begins, ends)) = keyward_connection::validity_of(&tls.certificate) {
+    if let Some((begins, ends)) = keyward_connection::validity_of(certificate) {
         let now = RealEnv.wall_now_ms();
         if now < begins.0 {
             tracing::warn!(

@@ -86,6 +86,17 @@ impl Transport for RedirectingTransport {
             }
         }
     }
+
+    fn call_even_if_locked(
+        &self,
+        target: NodeId,
+        node: &BasicNode,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
+        let node = self.current(target, &node.addr).map_or_else(|| node.clone(), BasicNode::new);
+        Box::pin(async move { self.inner.call_even_if_locked(target, &node, body, timeout).await })
+    }
 }
 
 /// Returns whether the membership contains all addresses that an operator set.

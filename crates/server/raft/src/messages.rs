@@ -339,6 +339,18 @@ pub trait Transport: Send + Sync + 'static {
         body: Vec<u8>,
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>>;
+
+    /// Like [`Self::call`], but also reaches a node that waits for the shares of its root. Its disk is
+    /// enough to answer as such a node, so consensus never uses this.
+    fn call_even_if_locked(
+        &self,
+        target: NodeId,
+        node: &BasicNode,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
+        self.call(target, node, body, timeout)
+    }
 }
 
 #[cfg(test)]

@@ -69,6 +69,12 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
         rehearsal: cluster.is_rehearsal,
         former_authorities: u32::try_from(cluster.former_authorities).unwrap_or(u32::MAX),
         fault_rules: cluster.fault_rules.iter().map(|it| crate::fault_rules::message(it)).collect(),
+        former_node_certificates: (cluster.former_node_certificates.iter())
+            .map(|&(node_id, end)| v1::FormerNodeCertificate {
+                node_id,
+                not_after: Some(date(end)),
+            })
+            .collect(),
         signing_keys_end: cluster.signing_keys_end.map(date),
     }
 }

@@ -127,7 +127,10 @@ pub(crate) fn principal(peer: &Peer) -> Result<&Arc<Caller>, KmsError> {
     let reject = |why: String| Err(KmsError::new(ErrorCode::UnrecognizedClientException, why));
     match &peer.identity {
         PeerIdentity::Principal(_) => Ok(peer.caller().expect("`Peer::new` has created it")),
-        PeerIdentity::Node(_) | PeerIdentity::RemovedNode(_) | PeerIdentity::JoiningNode(_) => {
+        PeerIdentity::Node(_)
+        | PeerIdentity::RemovedNode(_)
+        | PeerIdentity::JoiningNode(_)
+        | PeerIdentity::LockedNode(_) => {
             reject("a node's certificate is not accepted here: use a principal's".to_owned())
         }
         PeerIdentity::Invitation(_) => reject("an invitation can only be used to join".to_owned()),

@@ -74,7 +74,10 @@ impl Services {
             (Access::Node, PeerIdentity::Node(node)) if is_trusted(*node) => Ok(&self.routes),
             (
                 Access::Node,
-                PeerIdentity::Node(_) | PeerIdentity::RemovedNode(_) | PeerIdentity::JoiningNode(_),
+                PeerIdentity::Node(_)
+                | PeerIdentity::RemovedNode(_)
+                | PeerIdentity::JoiningNode(_)
+                | PeerIdentity::LockedNode(_),
             ) => Ok(&self.small_message_routes),
             (Access::Node, _) => denied("only nodes of this Region may call PeerService"),
             // The handler says why a certificate is not recognized.
@@ -109,7 +112,7 @@ pub(crate) fn is_outdated(own: &Node<RealEnv>, peer: &PeerInfo) -> bool {
                 state.former_authorities().get(&state.region_id()).into_iter().flatten();
             return former.any(|former| former.certificate == *peer.authority);
         }
-        PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) => {
+        PeerIdentity::Node(_) | PeerIdentity::JoiningNode(_) | PeerIdentity::LockedNode(_) => {
             state.region.as_ref().map(|facts| &facts.ca_certificate)
         }
         PeerIdentity::Region(region, _) => {

@@ -21,7 +21,7 @@ use tower::service_fn;
 use crate::common::RequestHead;
 use crate::connection::is_outdated;
 use crate::errors::status;
-use keyward_connection::{PeerIdentity, Terminator};
+use keyward_connection::{IfLocked, PeerIdentity, Terminator};
 
 /// The largest message. One append may carry hundreds of commands with long descriptions.
 pub(crate) const PEER_BYTES_MAX: usize = 32 * 1024 * 1024;
@@ -56,6 +56,9 @@ impl PeerService for PeerServiceHandler {
         if self.node.is_stopped() {
             return Err(Status::unavailable("this node has stopped"));
         }
+        if request.peer().is_some_and(|peer| peer.has_replaced_key(&self.node)) {
+            return reject("the node has replaced the key of this certificate".to_owned());
+        }
         let is_unregistered =
             request.peer().is_some_and(|peer| peer.is_unregistered_node(&self.node));
         // A new authority ends the check above, and the body may have come long after the headers.
@@ -76,6 +79,12 @@ impl PeerService for PeerServiceHandler {
             Some(PeerIdentity::Node(node)) => self.node.handle_request(node, body).await,
             Some(PeerIdentity::JoiningNode(node)) => {
                 self.node.handle_joining_request(node, body).await
+            }
+            Some(PeerIdentity::LockedNode(node)) => {
+                match self.node.handle_locked_request(node, body).await {
+                    Ok(body) => body,
+                    Err(why) => return reject(why),
+                }
             }
             Some(PeerIdentity::RemovedNode(node)) => {
                 match self.node.handle_removed_request(node, &body) {
@@ -98,7 +107,7 @@ pub struct GrpcTransport {
 /// Connections to other nodes, by the node's id and address.
 #[derive(Default)]
 struct Channels {
-    open: BTreeMap<(NodeId, String), Channel>,
+    open: BTreeMap<(NodeId, IfLocked, String), Channel>,
     /// The value of [`Terminator::replacements`] when the channels were opened.
     replacements: u64,
 }
@@ -110,7 +119,7 @@ impl GrpcTransport {
         Self { tls, channels: Mutex::default() }
     }
 
-    fn channel(&self, target: NodeId, address: &str) -> Result<Channel, String> {
+    fn channel(&self, target: NodeId, address: &str, locked: IfLocked) -> Result<Channel, String> {
         let mut channels = self.channels.lock();
         let replacements = self.tls.replacements();
         if channels.replacements != replacements {
@@ -118,7 +127,7 @@ impl GrpcTransport {
             // first, with which it could not become a voter.
             *channels = Channels { replacements, ..Channels::default() };
         }
-        let key = (target, address.to_owned());
+        let key = (target, locked, address.to_owned());
         if let Some(channel) = channels.open.get(&key) {
             return Ok(channel.clone());
         }
@@ -130,7 +139,7 @@ impl GrpcTransport {
                 let (Some(host), Some(port)) = (host, port) else {
                     return Err(io::Error::other(format!("{uri} has no host or no port")));
                 };
-                tls.connect(target, host, port, ANSWER_TIMEOUT).await.map(TokioIo::new)
+                tls.connect(target, host, port, ANSWER_TIMEOUT, locked).await.map(TokioIo::new)
             }
         });
         // The URI says http because `connect` does TLS itself.
@@ -143,21 +152,26 @@ impl GrpcTransport {
             .keep_alive_while_idle(true)
             .connect_with_connector_lazy(connect);
         // The peer's address has changed: drop the channel to the former one.
-        channels.open.retain(|(node, _), _| *node != target);
+        channels.open.retain(|(node, kind, _), _| (*node, *kind) != (target, locked));
         channels.open.insert(key, channel.clone());
         Ok(channel)
     }
-}
 
-impl Transport for GrpcTransport {
-    fn call(
-        &self,
+    /// Returns whether a node runs, locked or not. The handshake shows that even if the node then
+    /// rejects this end's certificate.
+    pub async fn is_running(&self, node: NodeId, address: &str, timeout: Duration) -> bool {
+        let Ok(uri) = format!("http://{address}").parse::<Uri>() else { return false };
+        let (Some(host), Some(port)) = (uri.host(), uri.port_u16()) else { return false };
+        let connect = self.tls.connect(node, host, port, timeout, IfLocked::Connect);
+        RealEnv.timeout(timeout, connect).await.is_some_and(|connected| connected.is_ok())
+    }
+
+    fn send(
+        channel: Result<Channel, String>,
         target: NodeId,
-        node: &BasicNode,
         body: Vec<u8>,
         timeout: Duration,
-    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
-        let channel = self.channel(target, &node.addr);
+    ) -> BoxFuture<'static, Result<Vec<u8>, TransportError>> {
         Box::pin(async move {
             let unreachable = |reason: String| TransportError::Unreachable { node: target, reason };
             let no_response = |reason: String| TransportError::NoResponse { node: target, reason };
@@ -179,5 +193,27 @@ impl Transport for GrpcTransport {
                 Some(Err(error)) => Err(no_response(crate::describe(&error))),
             }
         })
+    }
+}
+
+impl Transport for GrpcTransport {
+    fn call(
+        &self,
+        target: NodeId,
+        node: &BasicNode,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
+        Self::send(self.channel(target, &node.addr, IfLocked::Fail), target, body, timeout)
+    }
+
+    fn call_even_if_locked(
+        &self,
+        target: NodeId,
+        node: &BasicNode,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, TransportError>> {
+        Self::send(self.channel(target, &node.addr, IfLocked::Connect), target, body, timeout)
     }
 }

@@ -10,6 +10,7 @@ pub(crate) mod founding;
 pub(crate) mod joining;
 pub(crate) mod last_backup;
 pub(crate) mod members;
+pub(crate) mod own_key;
 mod recovery_key;
 mod rehearsal;
 mod retirement;
@@ -44,6 +45,7 @@ pub struct Cluster<E: NodeEnv> {
     links: Arc<RegionLinks<E>>,
     roots: Arc<dyn RootStore>,
     root_needs: root_needs::RootNeeds,
+    own_key: own_key::OwnKey,
     observations: parking_lot::Mutex<findings::Observations>,
     passes: parking_lot::Mutex<stored_material::Passes>,
     disks: parking_lot::Mutex<Vec<crate::messages::DiskSpace>>,
@@ -76,6 +78,7 @@ impl<E: NodeEnv> Cluster<E> {
             links: Arc::clone(links),
             roots: Arc::clone(roots),
             root_needs: root_needs::RootNeeds::default(),
+            own_key: own_key::OwnKey::default(),
             passes: parking_lot::Mutex::default(),
             disks: parking_lot::Mutex::default(),
             observations: parking_lot::Mutex::default(),

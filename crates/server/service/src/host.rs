@@ -4,13 +4,16 @@ mod backups;
 pub(crate) mod invocation;
 pub(crate) mod leader;
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use keyward_audit::{Pair, Value};
 use keyward_env::Entropy;
 use keyward_hsm::Hsm;
-use keyward_model::{DomainKeyId, ErrorCode, KeyId, KmsError, NodeId, Timestamp, key_arn};
+use keyward_model::{
+    DomainKeyId, ErrorCode, KeyId, KmsError, NodeId, PeerAction, Timestamp, key_arn,
+};
 use keyward_raft::NodeEnv;
 use keyward_raft::{Node, ProposeError};
 use keyward_state::{
@@ -58,6 +61,8 @@ pub(crate) struct Host<E: NodeEnv> {
     pub(crate) costly_decisions: CostlyDecisions,
     /// When this node's last command ran out of time, unless a later one has been committed.
     pub(crate) commit_failed_at: parking_lot::Mutex<Option<Duration>>,
+    /// Whether no root has opened this node's TLS key yet.
+    pub(crate) is_locked: AtomicBool,
     /// Weak, because the service holds the host.
     pub(crate) leader: Weak<dyn LeaderCommands>,
 }
@@ -106,7 +111,18 @@ impl<E: NodeEnv> Host<E> {
 
     /// Returns a state that this node may serve. Waits at most `timeout` for a lease.
     pub(crate) async fn admit_within(&self, timeout: Duration) -> Result<Arc<State>, KmsError> {
-        self.node.admit(timeout).await.map_err(not_serving)
+        self.node.admit(timeout).await.map_err(|error| match self.is_locked() {
+            true => KmsError::new(
+                ErrorCode::KeyUnavailableException,
+                "this node waits for the shares of its root; try another node",
+            ),
+            false => not_serving(error),
+        })
+    }
+
+    /// Returns whether no root has opened this node's TLS key yet.
+    pub(crate) fn is_locked(&self) -> bool {
+        self.is_locked.load(Ordering::Acquire)
     }
 
     /// Commits and fences a command. The parts call [`Self::change`].
@@ -269,7 +285,13 @@ impl<E: NodeEnv> Host<E> {
         request: &AppRequest,
         timeout: Duration,
     ) -> Result<AppResponse, String> {
-        let response = self.node.call_app(node, address, codec::encode(request), timeout).await?;
+        let body = codec::encode(request);
+        let response = match request.action() {
+            PeerAction::Unlock => {
+                self.node.call_app_even_if_locked(node, address, body, timeout).await?
+            }
+            _ => self.node.call_app(node, address, body, timeout).await?,
+        };
         codec::decode(&response).map_err(|e| e.to_string())
     }
 }

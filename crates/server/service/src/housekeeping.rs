@@ -192,12 +192,15 @@ impl<E: NodeEnv> Kms<E> {
     async fn run_round(self: &Arc<Self>) {
         let state = self.host.node.state();
         let Some(facts) = &state.region else { return };
+        self.cluster.unlock_own_key(&state).await;
         self.cluster.learn_node_keys().await;
         let mut results = vec![
             self.cluster.fetch_domain_keys(&state).await,
             self.host.open_domain_key(&state, facts.active_domain_key).await,
             self.cluster.reconcile_roots(&state).await,
+            self.cluster.replace_own_key(&state).await,
             self.certificates.renew_own_certificate(&state).await,
+            self.cluster.seal_own_key().await,
             self.report_uses_if_due().await,
         ];
         self.cluster.step_down_without_audit().await;

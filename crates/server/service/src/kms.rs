@@ -95,6 +95,7 @@ impl<E: NodeEnv> Kms<E> {
                 audit,
                 costly_decisions,
                 commit_failed_at: Default::default(),
+                is_locked: false.into(),
                 leader,
                 emulation: Default::default(),
             });

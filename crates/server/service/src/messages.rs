@@ -77,6 +77,9 @@ impl AppRequest {
             | Self::CaughtUp(())
             | Self::NodeKeys(()) => PeerAction::ReadStatus,
             Self::Reseal { .. } => PeerAction::FetchDomainKeys,
+            Self::Roots(
+                RootCommand::List | RootCommand::ListShares | RootCommand::SubmitShare { .. },
+            ) => PeerAction::Unlock,
             Self::FlushUsage
             | Self::Erase(_)
             | Self::UseStore(_)

@@ -73,6 +73,9 @@ impl<E: NodeEnv> Kms<E> {
         loop {
             // Before the lease, because a leader gives up its lease when its audit trail fails.
             self.check_running()?;
+            if host.is_locked() {
+                return Err(NotReady::Sealed(self.root_errors()));
+            }
             let state = host.node.admit(host.remaining(deadline)).await?;
             host.hsm.check_available().map_err(|error| match error {
                 HsmError::FaultyMemory => NotReady::Memory(error),

@@ -794,6 +794,8 @@ pub enum Command {
     SetRootKinds(crate::cluster::root_kinds::RootKinds),
     /// Concerns objects, their clients, or the certificate of the KMIP port.
     Object(#[serde(with = "crate::codec::Requires::<18>")] Box<crate::keys::ObjectCommand>),
+    /// Announces or completes the replacement of a node's TLS key.
+    ReplaceNodeKey(Box<crate::cluster::KeyReplacement>),
 }
 
 impl Command {

@@ -12,6 +12,8 @@ use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
 use keyward_node::config::{Config, TimerProfile};
 use keyward_node::file_rollback::FileRollback;
+use keyward_node::node_key::SealedKey;
+use keyward_node::roots;
 use keyward_node::setup::{absolute, create_directory, first_hosts, preflight};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
@@ -64,6 +66,16 @@ fn write_pem(
     pem::write(path, label, der, mode)?;
     rollback.created(path);
     Ok(())
+}
+
+/// Creates the node's root, and seals the node's key for it.
+async fn seal(config: &Config, key: &[u8]) -> Result<SealedKey, Failure> {
+    // The root's file may be in the data directory.
+    let (data, config) = (&config.node.data, config.clone());
+    std::fs::create_dir_all(data)
+        .map_err(|e| Failure::new(format!("cannot create {}: {e}", data.display())))?;
+    let hsm = RealEnv.blocking(move || roots::open_first_root(&config)).await?;
+    SealedKey::new(&hsm, &[hsm.root_id()], key).await
 }
 
 /// Returns the endpoint of the node in this process, for a client on this machine.
@@ -132,7 +144,8 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     let node =
         authority.issue_node(&request, 1, &hosts, &*entropy, now).map_err(Failure::from_error)?;
     write_pem(&mut rollback, &config.tls.certificate, "CERTIFICATE", &node.certificate, 0o644)?;
-    write_pem(&mut rollback, &config.tls.private_key, "PRIVATE KEY", &key, 0o600)?;
+    pem::write_text(&config.tls.private_key, &seal(&config, &key).await?.to_text()?, 0o600)?;
+    rollback.created(&config.tls.private_key);
     let (operator_key, request) = signing_request().map_err(Failure::from_error)?;
     let issued = authority
         .issue(&request, &operator, CERTIFICATE_DAYS_DEFAULT, &*entropy, now)

@@ -64,7 +64,7 @@ fn open_record(
             preflight::check_empty(config)?;
             rollback.will_fill_data_directory(config);
             rollback.will_create_root(&config.root);
-            Record::new(config)
+            Ok(Record::new(config))
         }
     }
 }
@@ -80,7 +80,8 @@ async fn get_certificate(
     invitation::check(config, invited)?;
     let mut entry = Entry::of(invited);
     let client = entry.client()?;
-    let root = preflight::check_machine(config).await?;
+    let root = preflight::check_machine(config, record).await?;
+    record.adapt_key(invited.region_version);
     let request = entry::join_request(config, record.signing_request()?, root);
     // With the same key, the next run gets the certificate even if this one misses the response.
     record.write()?;

@@ -48,7 +48,7 @@ pub async fn readdress(args: ReaddressArgs, format: Format) -> Result<(), Failur
         }
         return Ok(());
     }
-    node.check_lost_majority()?;
+    node.check_lost_majority().await?;
     let addresses: BTreeMap<NodeId, String> = args.nodes.iter().cloned().collect();
     if addresses.len() != args.nodes.len() {
         return Err(Failure::usage("a node is named twice; nothing was changed"));

@@ -58,9 +58,9 @@ async fn confirm(
     is_in_place: bool,
 ) -> Result<Option<(StoppedNode, String)>, Failure> {
     let node = StoppedNode::open(&args.node.config).await?;
-    node.check_lost_majority()?;
+    let running = node.statuses_of(&node.check_lost_majority().await?).await?;
     let (me, found) = (node.id, &node.found);
-    if let Some(ahead) = node.reachable.iter().find(|status| status.committed > found.last.0) {
+    if let Some(ahead) = running.iter().find(|status| status.committed > found.last.0) {
         return Err(Failure::new(format!(
             "node {} is running and has acknowledged changes up to entry {}, but this disk ends at \
              entry {}: the changes in between would be lost. Nothing was changed",

@@ -1,25 +1,27 @@
 //! Access to the disks of a stopped node, for commands that run on its host.
 
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_audit::{RealFiles, Record, Value};
-use keyward_connection::Terminator;
+use keyward_connection::{Terminator, TlsFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Timestamp};
 use keyward_node::config::{Config, Overrides};
-use keyward_node::server;
-use keyward_raft::{
-    Exclusion, NodeStatus, RocksStore, StoresSummary, fetch_status, summarize_stores,
-};
+use keyward_node::node_key::{KeyFile, NodeFiles};
+use keyward_node::{roots, server};
+use keyward_raft::{Exclusion, NodeStatus, RocksStore, StoresSummary, summarize_stores};
 use keyward_server_grpc::GrpcTransport;
 use keyward_state::{RegionSummary, Store, Table};
 use keyward_terminal::Failure;
 use keyward_trail::{AuditError, Trail, TrailConfig};
 
-/// The timeout of a status request to another node.
-const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+use crate::snapshot::running_members::query_members;
+
+/// The timeout of a handshake with another node.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A stopped node that is a member of a Region.
 pub struct StoppedNode {
@@ -28,8 +30,7 @@ pub struct StoppedNode {
     pub log: RocksStore,
     /// What the node's stores contain.
     pub found: StoresSummary,
-    /// The other members that respond at the addresses that this node knows.
-    pub reachable: Vec<NodeStatus>,
+    files: NodeFiles,
     exclusion: Option<Exclusion>,
 }
 
@@ -37,8 +38,8 @@ impl StoppedNode {
     /// Opens the stores. Fails if the node is running, or is not a member of a Region.
     pub async fn open(config: &Path) -> Result<Self, Failure> {
         let config = Config::load(config, &Overrides::default()).map_err(Failure::from_error)?;
-        let tls = server::tls_files(&config)?;
-        let id = server::node_id(&config, &tls)?;
+        let files = NodeFiles::read(&config)?;
+        let id = server::node_id(&config, &files.certificate)?;
         let data = config.node.data.clone();
         if !data.join("log").exists() {
             return Err(Failure::new(format!("{} holds no data of a node", data.display())));
@@ -70,13 +71,53 @@ impl StoppedNode {
         if !found.members.contains_key(&id) {
             return Err(Failure::new(format!("node {id} is not a member of a Region")));
         }
-        let transport = GrpcTransport::new(Terminator::new(&tls).map_err(Failure::from_error)?);
-        let mut reachable = Vec::new();
-        for (node, (address, _)) in found.members.iter().filter(|(node, _)| **node != id) {
-            let result = fetch_status::<RealEnv>(&transport, *node, address, STATUS_TIMEOUT).await;
-            reachable.extend(result);
+        Ok(Self { config, id, log, found, files, exclusion })
+    }
+
+    /// Returns the other members that run at the addresses that this node knows. Needs no root.
+    async fn running_members(&self) -> Result<BTreeMap<NodeId, String>, Failure> {
+        let tls = Terminator::new(&self.files.without_root()?).map_err(Failure::from_error)?;
+        let (transport, mut running) = (GrpcTransport::new(tls), BTreeMap::new());
+        for (node, (address, _)) in &self.found.members {
+            if *node != self.id && transport.is_running(*node, address, HANDSHAKE_TIMEOUT).await {
+                running.insert(*node, address.clone());
+            }
         }
-        Ok(Self { config, id, log, found, reachable, exclusion })
+        Ok(running)
+    }
+
+    /// Returns the status of these members. They answer only the node's own key, so this opens a root.
+    pub async fn statuses_of(
+        &self,
+        members: &BTreeMap<NodeId, String>,
+    ) -> Result<Vec<NodeStatus>, Failure> {
+        let Some(other) = members.keys().next() else { return Ok(Vec::new()) };
+        let tls = match &self.files.key {
+            KeyFile::Clear(_) => self.files.without_root()?,
+            KeyFile::Sealed(_) => self.open_key().await.map_err(|failure| {
+                Failure::new(format!(
+                    "node {other} is running, and cannot be asked what it has acknowledged: {}",
+                    failure.on_one_line(": ")
+                ))
+                .next(format!(
+                    "make this node's root available. Or stop node {other}, and compare the \
+                     survivors with this command, without --lost"
+                ))
+            })?,
+        };
+        query_members(&tls, members).await
+    }
+
+    async fn open_key(&self) -> Result<TlsFiles, Failure> {
+        keyward_hsm::harden_process().map_err(Failure::from_error)?;
+        let config = self.config.clone();
+        let opened =
+            RealEnv.blocking(move || roots::open_offline(&config, &[], &[], false)).await?;
+        if opened.own.is_empty() {
+            return Err(Failure::new(opened.unavailable.join("; ")));
+        }
+        let hsm = roots::new_hsm(&self.config, opened.own)?;
+        self.files.open(&hsm).await
     }
 
     /// Returns whether the node is suspended. Fails if it may never take part again.
@@ -92,14 +133,16 @@ impl StoppedNode {
     }
 
     /// Fails if this node and the members that respond form a majority: then the Region works again
-    /// once this node is started. Also fails if this node may never take part again.
-    pub fn check_lost_majority(&self) -> Result<(), Failure> {
+    /// once this node is started. Also fails if this node may never take part again. Returns the
+    /// members that respond.
+    pub async fn check_lost_majority(&self) -> Result<BTreeMap<NodeId, String>, Failure> {
         let is_suspended = self.is_suspended()?;
+        let running = self.running_members().await?;
         let votes = |node: &NodeId| self.found.members.get(node).is_some_and(|(_, voter)| *voter);
         let voters = self.found.members.keys().filter(|node| votes(node)).count();
-        let available = self.reachable.iter().map(|status| status.node).chain([self.id]).collect();
+        let available = running.keys().copied().chain([self.id]).collect();
         if !self.found.is_majority(&available) {
-            return Ok(());
+            return Ok(running);
         }
         let next = match is_suspended {
             true => "end this node's suspension: keyward cluster resume",

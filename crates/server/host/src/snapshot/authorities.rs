@@ -5,11 +5,12 @@
 //! one. Nodes present it to callers that know only the replaced one.
 
 use keyward_authority::succession_chain;
+use keyward_connection::chain_of;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
 use keyward_model::Timestamp;
 use keyward_node::config::Config;
-use keyward_node::server;
+use keyward_node::node_key::NodeFiles;
 use keyward_service::open_authority;
 use keyward_state::{RegionFacts, State};
 use keyward_terminal::{Failure, pem};
@@ -59,7 +60,7 @@ pub fn check_authority(
         return Ok(());
     }
     // The certificate of this machine's node, with those that link it to replaced authorities.
-    let own = server::tls_files(config).map(|tls| tls.chain()).unwrap_or_default();
+    let own = NodeFiles::read(config).map(|files| chain_of(&files.certificate)).unwrap_or_default();
     if pem::authorities(path)?
         .iter()
         .any(|known| is_same_region(known, in_snapshot, succession, &own))

@@ -7,6 +7,7 @@ use clap::Args;
 use keyward_audit::{Filter, Order, RealFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_node::config::{Config, Overrides};
+use keyward_node::node_key::NodeFiles;
 use keyward_node::server;
 use keyward_snapshot::Header;
 use keyward_terminal::output::{Format, print_fields};
@@ -110,10 +111,10 @@ pub async fn verify(
 /// Checks that this node's audit trail has lost no records since the snapshot was taken. Returns a
 /// description for the output.
 async fn check_audit_trail(config: &Config, header: &Header) -> Result<Value, Failure> {
-    let Ok(tls) = server::tls_files(config) else {
+    let Ok(tls) = NodeFiles::read(config) else {
         return Ok(json!("this machine has no certificate of a node"));
     };
-    let node = server::node_id(config, &tls)?;
+    let node = server::node_id(config, &tls.certificate)?;
     let Some(recorded) = header.audit.iter().find(|end| end.node == node) else {
         return Ok(json!(format!("node {node} was not a member when the snapshot was saved")));
     };

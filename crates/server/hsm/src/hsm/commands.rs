@@ -10,6 +10,7 @@ use super::*;
 use crate::file_key::{self, FileKey, FileOpener, FileSealer};
 use crate::handles::{AccessKeySecret, AuthorityKey, StoreCredential};
 use crate::import::{self, ImportParameters};
+use crate::node_key::{self, NodeKeyCopy};
 use crate::operation::{KeyOperation, KeyOutput};
 use crate::provider::AES_256_KEY_BYTES;
 use crate::requests::{CallerSecret, Export, Import, NewMaterial, Purpose, RegionKey, Sealed};
@@ -124,6 +125,40 @@ impl Hsm {
         let secret = self.domain_key(id)?;
         let copy = self.wrap(&root, id, &secret).await;
         self.check_still_intact(id, &secret).and(copy)
+    }
+
+    // --- The node's TLS key.
+
+    /// Seals the node's TLS key for a root of this node, and checks that the copy opens.
+    ///
+    /// # Errors
+    /// [`HsmError::NoSuchRoot`], and errors of the root provider.
+    pub async fn seal_node_key(&self, key: &[u8], root: &RootId) -> Result<NodeKeyCopy, HsmError> {
+        let provider = Arc::clone(self.find_root(root)?.provider());
+        let secret = self.random_secret(DOMAIN_KEY_BYTES)?;
+        let wrapping_key =
+            self.with_timeout(provider.wrap(&secret, node_key::LABEL.as_bytes())).await?;
+        let (id, binding) =
+            (domain_key_id(&*self.crypto, &secret), TokenBinding::Secret(node_key::LABEL));
+        let token = token::seal(&*self.crypto, id, &secret, &self.salt(), binding, key)?;
+        let copy = NodeKeyCopy { root: root.clone(), wrapping_key, token };
+        self.open_node_key(&copy).await?;
+        Ok(copy)
+    }
+
+    /// Opens the node's TLS key.
+    ///
+    /// # Errors
+    /// [`HsmError::NoSuchRoot`], [`HsmError::TokenDecryptionFailed`], and errors of the root provider.
+    pub async fn open_node_key(&self, copy: &NodeKeyCopy) -> Result<SecretVec, HsmError> {
+        let provider = Arc::clone(self.find_root(&copy.root)?.provider());
+        let aad = node_key::LABEL.as_bytes();
+        let secret =
+            self.with_timeout(provider.unwrap(&copy.wrapping_key, aad, &self.probe_arena)).await?;
+        let mut key = SecretVec::zeroed(copy.token.sealed_bytes()?);
+        let binding = TokenBinding::Secret(node_key::LABEL);
+        token::open(&*self.crypto, &secret, &copy.token, binding, key.expose_mut())?;
+        Ok(key)
     }
 
     // --- Key material.

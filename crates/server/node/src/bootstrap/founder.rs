@@ -22,7 +22,6 @@ use super::inputs::FirstKeys;
 use super::waiting::Waiting;
 use crate::config::Config;
 use crate::setup::first_hosts;
-use crate::setup::record::PrivateKey;
 
 /// A Region that is about to be created.
 pub struct Draft {
@@ -40,8 +39,9 @@ pub struct Draft {
 pub fn discard_draft(config: &Config) -> Result<(), Failure> {
     let data = &config.node.data;
     let stores = ["log", "state"].map(|store| std::fs::remove_dir_all(data.join(store)));
-    let renewed = std::fs::remove_file(data.join(crate::credentials::RENEWED));
-    let mut errors = stores.into_iter().chain([renewed]).filter_map(Result::err);
+    let files = [crate::credentials::RENEWED, crate::node_key::CURRENT];
+    let files = files.map(|file| std::fs::remove_file(data.join(file)));
+    let mut errors = stores.into_iter().chain(files).filter_map(Result::err);
     match errors.find(|error| error.kind() != ErrorKind::NotFound) {
         None => Ok(()),
         Some(error) => Err(Failure::new(format!(
@@ -150,7 +150,7 @@ impl Draft {
         }
         let kept = admissions.clone();
         let saved = self.waiting.with_peer(|peer| {
-            peer.disk().key = PrivateKey::default();
+            peer.disk().forget_key();
             peer.become_member(kept)
         });
         saved.await.map_err(Failure::new)?;

@@ -22,14 +22,14 @@ const REJECTED_INTERVAL: Duration = Duration::from_secs(60);
 pub struct InvitationFile {
     path: Option<PathBuf>,
     /// The id of the node's root.
-    root: Option<String>,
+    root: String,
     /// SHA-256 of the content that failed last, and when to try it again.
     failed: Option<([u8; 32], Duration)>,
     problem: Option<String>,
 }
 
 impl InvitationFile {
-    pub const fn new(path: Option<PathBuf>, root: Option<String>) -> Self {
+    pub const fn new(path: Option<PathBuf>, root: String) -> Self {
         Self { path, root, failed: None, problem: None }
     }
 
@@ -67,8 +67,11 @@ impl InvitationFile {
             let mut entry = Entry::of(&invited);
             let client = entry.client()?;
             // With the same key, a restarted node gets its certificate although the invitation is used.
-            let saved = waiting
-                .with_peer(|peer| peer.disk().write().and_then(|()| peer.disk().signing_request()));
+            let version = invited.region_version;
+            let saved = waiting.with_peer(move |peer| {
+                peer.disk().adapt_key(version);
+                peer.disk().write().and_then(|()| peer.disk().signing_request())
+            });
             let request = entry::join_request(config, saved.await?, self.root.clone());
             entry.join(&client, request, Duration::ZERO).await.map_err(|error| {
                 if error.retryable || error.outcome_unknown {

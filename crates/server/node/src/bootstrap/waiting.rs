@@ -9,13 +9,11 @@ use axum::Router;
 use axum::http::StatusCode;
 use axum::routing::get;
 use futures_util::future::join_all;
-use keyward_authority::Authority;
-use keyward_connection::{BootstrapSecret, PrivateKeyPem, Terminator, TlsFiles, TlsMode};
+use keyward_connection::{BootstrapSecret, Terminator, TlsMode};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::{Answer, Peer, Question, Standing, Step, Terms};
 use keyward_listener::Listener;
-use keyward_model::Timestamp;
-use keyward_terminal::{Failure, pem};
+use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
 use super::founder::Draft;
@@ -25,10 +23,11 @@ use super::messages::{self, Request, Response};
 use super::responder::{Responder, Role};
 use super::{BootstrapSection, Start};
 use crate::config::Config;
+use crate::node_key::anonymous_files;
 use crate::notify;
 use crate::setup::entry::Entry;
 use crate::setup::preflight;
-use crate::setup::record::Record;
+use crate::setup::record::{PrivateKey, Record};
 
 /// The interval between rounds of questions.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -95,7 +94,7 @@ pub async fn wait(
     section: &BootstrapSection,
     mut record: Record,
 ) -> Result<Start, Failure> {
-    let root = preflight::check_machine(config).await?;
+    let root = preflight::check_machine(config, &mut record).await?;
     if record.standing == Standing::Empty && config.tls.certificate.exists() {
         tracing::warn!(
             file = %config.tls.certificate.display(),
@@ -140,14 +139,7 @@ pub async fn wait(
 /// Returns TLS for a node without a certificate. It only applies the limits of connections, and reads
 /// the headers of proxies.
 fn anonymous_terminator(config: &Config) -> Result<Terminator, Failure> {
-    let now = Timestamp(RealEnv.wall_now_ms());
-    let own = Authority::generate("bootstrap", &*RealEnv.entropy(), now);
-    let own = own.map_err(Failure::from_error)?;
-    let certificate = pem::encode("CERTIFICATE", own.certificate()).as_bytes().to_vec();
-    let key = pem::encode("PRIVATE KEY", &own.private_key());
-    let private_key = PrivateKeyPem::new(key.as_bytes().to_vec());
-    let files = TlsFiles { authority: certificate.clone(), certificate, private_key };
-    let tls = Terminator::new(&files).map_err(Failure::from_error)?;
+    let tls = Terminator::new(&anonymous_files(None)?).map_err(Failure::from_error)?;
     tls.configure(config.limits, config.proxy.clone());
     Ok(tls)
 }
@@ -215,7 +207,7 @@ impl Rounds<'_> {
         self.waiting.with_peer(move |peer| peer.conclude(&answers)).await.map_err(Failure::new)
     }
 
-    async fn run(mut self, root: Option<String>) -> Result<Start, Failure> {
+    async fn run(mut self, root: String) -> Result<Start, Failure> {
         let mut invitation_file = InvitationFile::new(self.section.invitation_file.clone(), root);
         loop {
             let step = match self.read_files().await? {
@@ -231,8 +223,7 @@ impl Rounds<'_> {
                     return Ok(Start::AsFounder(Box::new(draft.await?)));
                 }
                 Step::Enter(admission) => {
-                    let invitation_key =
-                        self.waiting.with_peer(|peer| peer.disk().key.clone()).await;
+                    let invitation_key = PrivateKey::default();
                     let own = self.config.address();
                     let mut endpoints = self.section.peers.clone();
                     endpoints.retain(|peer| *peer != own);

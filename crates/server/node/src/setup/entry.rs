@@ -27,7 +27,8 @@ const QUIET_TIME: Duration = Duration::from_secs(15);
 pub struct Entry {
     /// What the Region has issued for this node.
     pub admission: Admission,
-    /// The private key of the invitation's certificate.
+    /// The private key of the invitation's certificate. The record of a founder's peer lacks it, because
+    /// it is the node's own key.
     pub invitation_key: PrivateKey,
     /// The addresses of members.
     pub endpoints: Vec<String>,
@@ -127,18 +128,14 @@ impl Entry {
 }
 
 /// Returns the request with which this machine uses an invitation. `root` is the id of its root.
-pub fn join_request(
-    config: &Config,
-    signing_request: Vec<u8>,
-    root: Option<String>,
-) -> v1::JoinRequest {
+pub fn join_request(config: &Config, signing_request: Vec<u8>, root: String) -> v1::JoinRequest {
     v1::JoinRequest {
         certificate_signing_request: signing_request,
         address: config.address(),
         newest_region_version: keyward_state::RegionVersion::NEWEST.number().into(),
         clock_ms: None,
         lease_ms: Some(config.timers.timers().lease_ttl_ms),
-        root_id: root,
+        root_id: Some(root),
     }
 }
 

@@ -1,12 +1,11 @@
 //! Checks that a node could start on this machine, before it uses up an invitation or promises to a
 //! founder.
 
-use std::io::IsTerminal;
 use std::path::Path;
+use std::sync::Arc;
 
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::{ArenaConfig, Hsm, HsmConfig};
-use keyward_roots::{PassphraseOptions, RootSpec};
+use keyward_hsm::Hsm;
 use keyward_terminal::{AtomicFile, Failure};
 
 use super::create_directory;
@@ -54,16 +53,17 @@ fn check_writable(file: &Path) -> Result<(), Failure> {
 }
 
 /// Checks the addresses, the directories, the root and the locked memory. Creates the root if it
-/// does not exist. Returns its id, unless opening it would ask for a passphrase once more.
-pub async fn check_machine(config: &Config) -> Result<Option<String>, Failure> {
-    keyward_hsm::harden_process().map_err(Failure::from_error)?;
+/// does not exist. Opens or creates the key of `record` with it, and returns the root's id.
+pub async fn check_machine(config: &Config, record: &mut Record) -> Result<String, Failure> {
     check_addresses(config)?;
     crate::aws_certificate::load(config)?;
     let config = config.clone();
-    RealEnv.blocking(move || check_files(&config)).await
+    let hsm = RealEnv.blocking(move || check_files(&config)).await?;
+    record.open_key(&hsm).await?;
+    Ok(hsm.root_id().to_string())
 }
 
-fn check_files(config: &Config) -> Result<Option<String>, Failure> {
+fn check_files(config: &Config) -> Result<Arc<Hsm>, Failure> {
     let tls = &config.tls;
     let mut files = vec![Record::path(config), tls.certificate.clone(), tls.private_key.clone()];
     // An existing CA file may be the right one, and read-only.
@@ -74,15 +74,5 @@ fn check_files(config: &Config) -> Result<Option<String>, Failure> {
         files.push(audit.join("probe"));
     }
     files.iter().try_for_each(|file| check_writable(file))?;
-    let may_prompt =
-        matches!(config.root, RootSpec::Passphrase(PassphraseOptions { credential: None, .. }));
-    if may_prompt && std::io::stdin().is_terminal() {
-        return Ok(None);
-    }
-    let root = roots::open_first_root(config)?;
-    let id = root.identity().to_string();
-    let arena = ArenaConfig { allow_unlocked: config.hsm.allow_unlocked, ..ArenaConfig::default() };
-    let hsm = HsmConfig { cache_max_entries: config.hsm.cache_max_entries, arena };
-    Hsm::new(root, RealEnv.entropy(), &hsm).map_err(Failure::from_error)?;
-    Ok(Some(id))
+    roots::open_first_root(config)
 }

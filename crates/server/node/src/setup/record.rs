@@ -10,8 +10,10 @@ use std::path::{Path, PathBuf};
 
 use keyward_authority::{requested_key, signing_request, signing_request_for};
 use keyward_founding::{Disk, Key, Standing};
+use keyward_hsm::Hsm;
+use keyward_input::{Input, Kind};
 use keyward_model::NodeId;
-use keyward_state::{NodeKey, codec};
+use keyward_state::{NodeKey, RegionVersion, codec};
 use keyward_terminal::{AtomicFile, Failure, pem};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
@@ -19,6 +21,7 @@ use zeroize::{Zeroize, Zeroizing};
 use super::entry::Entry;
 use crate::config::Config;
 use crate::file_rollback::FileRollback;
+use crate::node_key::SealedKey;
 
 const FILE: &str = "bootstrap.json";
 
@@ -39,8 +42,14 @@ pub struct Record {
     path: PathBuf,
     /// The node's progress through the bootstrap.
     pub standing: Standing,
-    /// The node's key. Empty once the node has entered.
-    pub key: PrivateKey,
+    /// The node's key, sealed for its root. `None` once the node has entered.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    sealed_key: Option<SealedKey>,
+    /// The node's key in clear, instead. Only a node of a Region below version 19 has it.
+    key: PrivateKey,
+    /// The node's key, after [`Self::open_key`].
+    #[serde(skip)]
+    open_key: PrivateKey,
     /// SHA-256 of the certificate of the invitation that the node has used.
     pub invitation: Option<[u8; 32]>,
     /// What the node needs to enter. `None` before it has a certificate, and once it has entered.
@@ -67,18 +76,54 @@ impl Record {
         config.node.data.join(FILE)
     }
 
-    /// Returns a record with a new key. It is not written yet.
-    pub fn new(config: &Config) -> Result<Self, Failure> {
-        let key = PrivateKey(signing_request().map_err(Failure::from_error)?.0.to_vec());
-        let path = Self::path(config);
-        Ok(Self {
-            path,
+    /// Returns a record without a key. It is not written yet.
+    #[must_use]
+    pub fn new(config: &Config) -> Self {
+        Self {
+            path: Self::path(config),
             standing: Standing::Empty,
-            key,
+            sealed_key: None,
+            key: PrivateKey::default(),
+            open_key: PrivateKey::default(),
             invitation: None,
             entry: None,
             member_keys: Vec::new(),
-        })
+        }
+    }
+
+    /// Opens the node's key with the root of `hsm`. Creates a key if there is none, or if the root has
+    /// changed before a founder can know the key.
+    pub(super) async fn open_key(&mut self, hsm: &Hsm) -> Result<(), Failure> {
+        let root = hsm.root_id();
+        let is_unknown =
+            matches!(self.standing, Standing::Empty | Standing::Late { promised: false });
+        let key = match &self.sealed_key {
+            _ if !self.key.0.is_empty() => Zeroizing::new(self.key.0.clone()),
+            Some(sealed) if sealed.is_for(&root) || !is_unknown => {
+                let next = format!("put that root back, or remove {}", self.path.display());
+                sealed.open(hsm).await.map_err(|failure| failure.next(next))?
+            }
+            _ => {
+                let (key, _) = signing_request().map_err(Failure::from_error)?;
+                self.sealed_key = Some(SealedKey::new(hsm, &[root], &key).await?);
+                key
+            }
+        };
+        self.open_key = PrivateKey(key.to_vec());
+        Ok(())
+    }
+
+    /// Stores the open key as the inviting Region needs it. Until an upgrade is finalized, each node
+    /// must be able to go back to a binary that reads no sealed key.
+    pub fn adapt_key(&mut self, region_version: u32) {
+        if region_version < u32::from(RegionVersion::SEALED_NODE_KEYS.number()) {
+            (self.key, self.sealed_key) = (self.open_key.clone(), None);
+        }
+    }
+
+    /// Forgets the node's key, which `tls.private_key` has by now.
+    pub fn forget_key(&mut self) {
+        (self.key, self.open_key, self.sealed_key) = Default::default();
     }
 
     /// Reads a node's record, if it has one.
@@ -115,7 +160,7 @@ impl Record {
 
     /// Returns a signing request for the node's key.
     pub fn signing_request(&self) -> Result<Vec<u8>, Failure> {
-        signing_request_for(&self.key.0).map_err(Failure::from_error)
+        signing_request_for(&self.open_key.0).map_err(Failure::from_error)
     }
 
     /// Returns the public part of the node's key.
@@ -132,7 +177,7 @@ impl Record {
 
     /// Records that the node has entered, and forgets the private keys.
     pub fn finish(&mut self) -> Result<(), Failure> {
-        self.key = PrivateKey::default();
+        self.forget_key();
         if let Some(entry) = self.entry.take() {
             self.member_keys = entry.member_keys;
         }
@@ -140,9 +185,17 @@ impl Record {
     }
 
     /// Returns whether `tls.private_key` is this record's key, and not that of a lost node.
-    pub fn owns_tls_files(&self, config: &Config) -> bool {
-        let own = pem::encode("PRIVATE KEY", &self.key.0);
-        pem::read_private_key(&config.tls.private_key).is_ok_and(|key| *key == own.as_bytes())
+    fn owns_tls_files(&self, config: &Config) -> bool {
+        let file = Input::file(&config.tls.private_key, Kind::PEM);
+        file.is_ok_and(|file| self.key_file().is_ok_and(|own| file.bytes() == own.as_bytes()))
+    }
+
+    /// Returns the content of `tls.private_key`.
+    fn key_file(&self) -> Result<Zeroizing<String>, Failure> {
+        match &self.sealed_key {
+            Some(sealed) => sealed.to_text().map(Zeroizing::new),
+            None => Ok(pem::encode("PRIVATE KEY", &self.key.0)),
+        }
     }
 
     /// Writes the node's key, its certificate and the CA file. Returns where the files of a lost
@@ -157,11 +210,11 @@ impl Record {
         let knows_authority = pem::authorities(&tls.authority)
             .is_ok_and(|all| all.iter().any(|one| one == authority));
         let mut files = vec![
-            (&tls.private_key, "PRIVATE KEY", &self.key.0[..], 0o600),
-            (&tls.certificate, "CERTIFICATE", certificate, 0o644),
+            (&tls.private_key, self.key_file()?, 0o600),
+            (&tls.certificate, pem::encode("CERTIFICATE", certificate), 0o644),
         ];
         if !knows_authority {
-            files.push((&tls.authority, "CERTIFICATE", authority, 0o644));
+            files.push((&tls.authority, pem::encode("CERTIFICATE", authority), 0o644));
         }
         if !self.owns_tls_files(config) {
             let mut rollback = FileRollback::default();
@@ -170,8 +223,8 @@ impl Record {
             }
             rollback.commit();
         }
-        for (path, label, der, mode) in files {
-            write_durably(path, pem::encode(label, der).as_bytes(), mode)?;
+        for (path, text, mode) in files {
+            write_durably(path, text.as_bytes(), mode)?;
         }
         Ok(aside)
     }

@@ -42,7 +42,29 @@ impl<E: NodeEnv> Node<E> {
         timeout: Duration,
     ) -> Result<Vec<u8>, String> {
         let node = BasicNode::new(address);
-        match self.call_peer(target, &node, &PeerRequest::App(body), timeout).await {
+        let response = self.call_peer(target, &node, &PeerRequest::App(body), timeout).await;
+        Self::app_response(response, target, address)
+    }
+
+    /// Like [`Self::call_app`], but also reaches a node that waits for the shares of its root.
+    pub async fn call_app_even_if_locked(
+        &self,
+        target: NodeId,
+        address: &str,
+        body: Vec<u8>,
+        timeout: Duration,
+    ) -> Result<Vec<u8>, String> {
+        let (node, body) = (BasicNode::new(address), codec::encode(&PeerRequest::<E>::App(body)));
+        let response = self.transport.call_even_if_locked(target, &node, body, timeout).await;
+        Self::app_response(response.ok().and_then(|it| codec::decode(&it).ok()), target, address)
+    }
+
+    fn app_response(
+        response: Option<PeerResponse<E>>,
+        target: NodeId,
+        address: &str,
+    ) -> Result<Vec<u8>, String> {
+        match response {
             Some(PeerResponse::App(response)) => Ok(response),
             Some(PeerResponse::Failed(reason)) => Err(reason),
             Some(_) => Err("response type does not match the request".to_owned()),
@@ -130,6 +152,26 @@ impl<E: NodeEnv> Node<E> {
             Some(action) if role.may(action) => Ok(codec::encode(&self.removal_verdict(from))),
             _ => Err(self.rejection(from, role)),
         }
+    }
+
+    /// Handles a request of the member `from`, which waits for the shares of its root.
+    pub fn handle_locked_request(
+        self: &Arc<Self>,
+        from: NodeId,
+        body: Vec<u8>,
+    ) -> BoxFuture<'static, Result<Vec<u8>, String>> {
+        let this = Arc::clone(self);
+        Box::pin(async move {
+            match codec::decode(&body) {
+                Ok(request @ PeerRequest::App(_))
+                    if this.role_of(from, false) == PeerRole::Member =>
+                {
+                    let response = this.dispatch((from, PeerRole::LockedNode), request).await;
+                    Ok(codec::encode_with_details(this.state().version(), &response))
+                }
+                _ => Err(format!("node {from} is locked, and may only pass on shares of roots")),
+            }
+        })
     }
 
     fn handle_request_as(

@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use keyward_authority::{CERTIFICATE_BACKDATED_MS, Subject, subject_of};
+use keyward_authority::{CERTIFICATE_BACKDATED_MS, Subject, fingerprint, subject_of};
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, NodeCertificate, State};
+use keyward_state::{Command, Fingerprint, NodeCertificate, State};
 use x509_parser::prelude::{FromDer, GeneralName, ParsedExtension, X509Certificate};
 
 use super::Certificates;
@@ -51,12 +51,14 @@ pub trait NodeCredentials: Send + Sync + 'static {
 }
 
 /// The properties of a node's certificate that decide about its renewal.
-struct NodeCertificateInfo {
-    serial: Vec<u8>,
+pub(crate) struct NodeCertificateInfo {
+    pub(crate) serial: Vec<u8>,
+    /// SHA-256 of the public key.
+    pub(crate) key: Fingerprint,
     not_before: Timestamp,
-    not_after: Timestamp,
+    pub(crate) not_after: Timestamp,
     is_member: bool,
-    issued_by_current_authority: bool,
+    pub(crate) issued_by_current_authority: bool,
     /// Whether it identifies the key of its authority. Those of earlier releases do not, and strict
     /// verifiers reject them.
     names_authority_key: bool,
@@ -71,6 +73,7 @@ impl NodeCertificateInfo {
         let at = |time: x509_parser::time::ASN1Time| Timestamp(time.timestamp() * 1000);
         Some(Self {
             serial: certificate.raw_serial().to_vec(),
+            key: fingerprint(certificate.public_key().raw),
             not_before: at(certificate.validity().not_before),
             not_after: at(certificate.validity().not_after),
             is_member: matches!(subject_of(&certificate), Some(Subject::Node(_))),
@@ -155,20 +158,69 @@ impl<E: NodeEnv> Certificates<E> {
         result
     }
 
-    async fn renew_and_register(&self, state: &State) -> Result<(), KmsError> {
-        let Some(credentials) = self.credentials.get() else { return Ok(()) };
-        let me = self.host.node.id();
-        if !self.host.node.has_member(me) {
-            return Ok(());
-        }
-        // The certificate must be valid for the node's current address, even if the membership
-        // still has the old one: otherwise other nodes could not connect to it.
+    /// Returns the hosts of this node's next certificate. It must be valid for the node's current
+    /// address, even if the membership still has the old one: otherwise other nodes could not connect.
+    fn own_hosts(&self, shared_names: Vec<String>) -> Result<Vec<String>, KmsError> {
         let mut hosts = node_hosts(self.host.node.address())?;
-        for name in credentials.shared_names() {
+        for name in shared_names {
             if !is_valid_at(&hosts, &name) {
                 hosts.push(name);
             }
         }
+        Ok(hosts)
+    }
+
+    /// Reads the certificate that this node presents.
+    pub(crate) fn own_certificate(&self, state: &State) -> Option<NodeCertificateInfo> {
+        let chain = self.credentials.get()?.chain();
+        NodeCertificateInfo::read(chain.first()?, &state.region.as_ref()?.ca_certificate)
+    }
+
+    /// Certifies another public key (SubjectPublicKeyInfo, DER) of this node, and returns the chain.
+    /// Without `not_after`, the certificate has the configured lifetime.
+    pub(crate) async fn certify_own_key(
+        &self,
+        state: &State,
+        key: &[u8],
+        subject: &Subject,
+        not_after: Option<Timestamp>,
+    ) -> Result<Vec<Vec<u8>>, KmsError> {
+        let credentials = self.credentials.get().ok_or_else(not_initialized)?;
+        let lifetime_ms = i64::try_from(credentials.lifetime().as_millis()).unwrap_or(i64::MAX);
+        let not_after = not_after.unwrap_or(Timestamp(self.host.now().0 + lifetime_ms));
+        let (hosts, now) = (self.own_hosts(credentials.shared_names())?, self.time_of_issue(state));
+        let authority = self.authority(state).await?;
+        let issued = authority
+            .issue_for_key(key, subject, &hosts, not_after, &*self.host.entropy, now)
+            .map_err(|e| internal_error("failed to issue a certificate for this node", &e))?;
+        self.chain(state, &authority, issued.certificate).await
+    }
+
+    /// Returns whether `certificate` (DER) is from the current authority, and is valid as long as this
+    /// node's own, and at the same hosts.
+    pub(crate) fn is_like_own(&self, state: &State, certificate: &[u8]) -> bool {
+        let compare = || {
+            let own = self.own_certificate(state)?;
+            let other =
+                NodeCertificateInfo::read(certificate, &state.region.as_ref()?.ca_certificate)?;
+            let hosts = self.own_hosts(self.credentials.get()?.shared_names()).ok()?;
+            Some(
+                other.issued_by_current_authority
+                    && other.not_after == own.not_after
+                    && hosts.iter().all(|it| is_valid_at(&other.hosts, it.trim_end_matches('.'))),
+            )
+        };
+        compare().unwrap_or(false)
+    }
+
+    async fn renew_and_register(&self, state: &State) -> Result<(), KmsError> {
+        let Some(credentials) = self.credentials.get() else { return Ok(()) };
+        let me = self.host.node.id();
+        // The key that a locked node uses must never get a member's certificate.
+        if !self.host.node.has_member(me) || self.host.is_locked() {
+            return Ok(());
+        }
+        let hosts = self.own_hosts(credentials.shared_names())?;
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         let inspect = |chain: &[Vec<u8>]| {
             let info =
@@ -182,6 +234,13 @@ impl<E: NodeEnv> Certificates<E> {
         // The first node's first certificate also has IPv6's loopback address.
         let has_other_hosts = !hosts.iter().all(|host| is_valid_at(&certificate.hosts, host))
             || !certificate.hosts.iter().all(|host| host == "::1" || is_valid_at(&hosts, host));
+        // The new authority must not certify an exposed key. Members accept the registered certificate.
+        let awaits_key = !certificate.issued_by_current_authority
+            && state.open_replacement().is_some_and(|it| it.awaits_key_of(state, me))
+            && state.node_certificates.get(&me).is_some_and(|it| it.serial == certificate.serial);
+        if awaits_key && !has_other_hosts && now < certificate.not_after {
+            return Ok(());
+        }
         let is_due =
             certificate.is_due(now, lifetime_ms) || self.time_of_callers() < certificate.not_before;
         if has_other_hosts || is_due {

@@ -300,6 +300,7 @@ impl<E: NodeEnv> Cluster<E> {
         }
         tracing::info!(root = %id, "a root was added");
         self.await_sealed(&id).await?;
+        self.seal_own_key().await?;
         Ok(RootResponse::Added(id))
     }
 
@@ -363,6 +364,7 @@ impl<E: NodeEnv> Cluster<E> {
     /// Removes a root of this node, first from the node's own record. From then on housekeeping
     /// removes the root from the replicated state, even if this call fails.
     async fn remove_own_root(&self, root: RootId) -> Result<(), KmsError> {
+        let sealed = self.seal_own_key().await;
         let state = self.host.node.state();
         let stored = self.roots.list();
         if stored.iter().all(|stored| stored.id != root) {
@@ -416,6 +418,14 @@ impl<E: NodeEnv> Cluster<E> {
                 self.host.node.id()
             ))
             .because(Reason::LastRoot));
+        }
+        // The node must be able to start with the roots that are left.
+        if !sufficient.iter().any(|other| self.starts_with_root(&other.id)) {
+            sealed?;
+            return Err(invalid_state(format!(
+                "{root} cannot be removed yet, because no other root opens the node's TLS key: \
+                 try again once `keyward root list` shows that another root is healthy"
+            )));
         }
         self.roots.forget(root.clone()).await.map_err(invalid_state)?;
         match self.host.hsm.remove_root(&root) {

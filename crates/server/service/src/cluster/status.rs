@@ -44,6 +44,8 @@ pub struct ClusterStatus {
     /// Whether the Region is a copy that was restored only to test a backup.
     pub is_rehearsal: bool,
     pub former_authorities: usize,
+    /// When clients stop accepting the keys that nodes have replaced.
+    pub former_node_certificates: Vec<(NodeId, Timestamp)>,
     pub signing_keys_end: Option<Timestamp>,
     pub fault_rules: Vec<std::sync::Arc<keyward_state::FaultRule>>,
 }
@@ -136,6 +138,7 @@ impl<E: NodeEnv> Cluster<E> {
                 .former_authorities()
                 .get(&facts.region_id)
                 .map_or(0, Vec::len),
+            former_node_certificates: self.former_node_certificates(&state),
             signing_keys_end: state.signing_keys_end(),
         })
     }

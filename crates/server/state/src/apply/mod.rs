@@ -289,6 +289,9 @@ impl Tx<'_, State> {
             Command::RecordNodeCertificate { node, certificate } => {
                 self.cluster().record_node_certificate(*node, certificate)
             }
+            Command::ReplaceNodeKey(replacement) => {
+                self.cluster().record_key_replacement(replacement)
+            }
             Command::ReplaceAuthority { former, certificate, private_key } => {
                 self.certificates().replace_authority(former, certificate, private_key)
             }

@@ -4,6 +4,7 @@ pub(crate) mod clock;
 pub(crate) mod fault_rules;
 pub(crate) mod history;
 pub(crate) mod initialization;
+pub(crate) mod key_replacements;
 mod members;
 pub(crate) mod node_keys;
 mod queries;
@@ -26,6 +27,7 @@ pub use self::clock::{Clock, TimeCommand};
 pub use self::fault_rules::{FaultEffect, FaultRule, FaultRules};
 pub use self::history::{HistoryCause, HistoryStart};
 pub use self::initialization::Initialization;
+pub use self::key_replacements::KeyReplacement;
 pub use self::node_keys::NodeKey;
 pub use self::recovery_key::RecoveryKey;
 pub use self::root_kinds::RootKinds;
@@ -59,6 +61,8 @@ pub struct Cluster {
     pub recovery_key: Option<Arc<RecoveryKey>>,
     /// The certificates that the nodes present.
     pub node_certificates: Arc<BTreeMap<NodeId, NodeCertificate>>,
+    /// The replacements of the nodes' TLS keys, the oldest first.
+    pub key_replacements: Arc<Vec<KeyReplacement>>,
     /// The rules that make calls fail on purpose.
     pub fault_rules: Arc<FaultRules>,
     /// Domain keys by id. There are few: one per day.
@@ -106,6 +110,7 @@ pub(crate) const ROWS: &[Declaration] = &[
     history::HistoryRow::DECLARATION,
     history::HistoryStartRow::DECLARATION,
     rows::NodeCertificatesRow::DECLARATION,
+    key_replacements::KeyReplacementsRow::DECLARATION,
     recovery_key::RecoveryKeyRow::DECLARATION,
     root_kinds::RootKindsRow::DECLARATION,
     fault_rules::FaultRulesRow::DECLARATION,

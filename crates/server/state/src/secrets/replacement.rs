@@ -149,6 +149,14 @@ impl SecretReplacement {
         secret.domain_key_id().is_some_and(|id| self.is_new(state, id))
     }
 
+    /// Returns whether a node has yet to replace its TLS key, which the exposed root opens.
+    #[must_use]
+    pub fn awaits_key_of(&self, state: &SecretsPart, node: NodeId) -> bool {
+        state.version() >= keyward_model::RegionVersion::SEALED_NODE_KEYS
+            && self.node_certificates.contains_key(&node)
+            && state.replaced_keys(node).all(|it| it.secrets != Some(self.number))
+    }
+
     /// Returns the steps that are left, in their order.
     #[must_use]
     pub fn open_steps(&self, state: &SecretsPart) -> Vec<ReplacementStep> {
@@ -169,7 +177,9 @@ impl SecretReplacement {
         }
         for (node, serial) in &self.node_certificates {
             let is_same = state.node_certificates.get(node).is_some_and(|it| it.serial == *serial);
-            if is_same && state.roots_of(*node).next().is_some() {
+            if (is_same || self.awaits_key_of(state, *node))
+                && state.roots_of(*node).next().is_some()
+            {
                 steps.push(ReplacementStep::NodeCertificate(*node));
             }
         }

@@ -201,6 +201,10 @@ fn nodes(check: &mut Check, status: &v1::ClusterStatusResponse, now: i64) -> Str
         .map(|(node, end)| format!("node {node} ({})", date_of(end)))
         .collect();
     check.add_list(list::NODE_CERTIFICATE, "certificates that end soon", &unrenewed);
+    let former: Vec<String> = (status.former_node_certificates.iter())
+        .filter_map(|it| Some(format!("node {} ({})", it.node_id, date_of(it.not_after?.seconds))))
+        .collect();
+    check.add_list(list::FORMER_NODE_KEY, "clients still accept the former key of", &former);
     if status.former_authorities > list::FORMER_AUTHORITIES_MAX {
         let detail = format!(
             "the CA was replaced {} times, so clients may fail, above all with an older CA file",

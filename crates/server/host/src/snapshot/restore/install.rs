@@ -8,15 +8,17 @@ use std::sync::Arc;
 use keyward_audit::{RealFiles, Record, Value};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::RootCopy;
-use keyward_model::{DomainKeyId, Timestamp};
+use keyward_model::{DomainKeyId, RegionVersion, Timestamp};
 use keyward_node::config::Config;
 use keyward_node::file_rollback::FileRollback;
+use keyward_node::node_key::SealedKey;
 use keyward_node::setup;
 use keyward_raft::{RocksStore, initialize_restored};
 use keyward_snapshot::{RowControl, SnapshotError};
 use keyward_state::{Batch, Change, RestorePlan, State, Store, Table, restore};
 use keyward_terminal::{Failure, pem};
 use keyward_trail::{Trail, TrailConfig};
+use zeroize::Zeroizing;
 
 use super::RestoreArgs;
 use super::first_node::FirstNode;
@@ -45,7 +47,8 @@ pub async fn install(
     let copies = copies_for_own_roots(&offline_hsm, &plan.result).await?;
     let changes = RestorePlan { roots: offline_hsm.own.clone(), copies, ..plan.changes.clone() };
     fill_stores(args, plan, &offline_hsm, changes, &draft).await?;
-    let moved_aside = write_certificates(&plan.first, config, &mut rollback)?;
+    let key = key_file(plan, &offline_hsm).await?;
+    let moved_aside = write_certificates(&plan.first, &key, config, &mut rollback)?;
     record(plan, config, &mut rollback).await?;
     rollback.finish(config, &draft)?;
     Ok(moved_aside)
@@ -107,10 +110,21 @@ async fn fill_stores(
     RealEnv.blocking(fill).await
 }
 
+/// Returns the content of the node's key file. Until an upgrade is finalized, the node must be able to
+/// go back to a binary that reads no sealed key.
+async fn key_file(plan: &Plan, offline_hsm: &OfflineHsm) -> Result<Zeroizing<String>, Failure> {
+    let key = &plan.first.private_key;
+    if plan.result.version() < RegionVersion::SEALED_NODE_KEYS {
+        return Ok(pem::encode("PRIVATE KEY", key));
+    }
+    SealedKey::new(&offline_hsm.hsm, &offline_hsm.own, key).await?.to_text().map(Zeroizing::new)
+}
+
 /// Writes the certificates and private keys of the node and the new operator, and the certificate of
 /// the Region's authority. Returns the new paths of the files that were in their places.
 fn write_certificates(
     first: &FirstNode,
+    key_file: &str,
     config: &Config,
     rollback: &mut FileRollback,
 ) -> Result<Vec<PathBuf>, Failure> {
@@ -118,7 +132,7 @@ fn write_certificates(
     moved_aside.extend(rollback.make_room(&tls.certificate)?);
     pem::write_text(&tls.certificate, &pem::encode_chain(&first.chain), 0o644)?;
     moved_aside.extend(rollback.make_room(&tls.private_key)?);
-    pem::write(&tls.private_key, "PRIVATE KEY", &first.private_key, 0o600)?;
+    pem::write_text(&tls.private_key, key_file, 0o600)?;
     // The Region's authority is replaced when a node is removed. So the file may hold an older or a
     // newer authority than the backup.
     if !tls.authority.exists() || !pem::authorities(&tls.authority)?.contains(&first.authority) {
