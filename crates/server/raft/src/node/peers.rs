@@ -323,7 +323,11 @@ impl<E: NodeEnv> Node<E> {
                     return PeerResponse::Failed("a node commits only its own audit head".into());
                 }
                 if let Err(error) = self.check_format(&envelope.command) {
-                    return PeerResponse::Proposed(Ok(Err(error)));
+                    // Only a leader that has applied its log knows the Region's version.
+                    return PeerResponse::Proposed(match self.leases.has_applied_own_entry() {
+                        true => Ok(Err(error)),
+                        false => Err(ProposeError::NotLeader),
+                    });
                 }
                 let timeout = Duration::from_millis(timeout_ms);
                 PeerResponse::Proposed(self.propose_here(*envelope, timeout).await)

@@ -93,6 +93,27 @@ fn envelope(id: u64) -> Envelope {
     Envelope::new(bytes, Timestamp(0), command)
 }
 
+fn initialize(version: RegionVersion) -> Command {
+    let root: RootId = format!("memory:{}", "0".repeat(32)).parse().expect("a root id");
+    let initialization = Initialization {
+        recovery_key: None,
+        version,
+        region: "eu-west-1".parse().expect("a Region name"),
+        region_id: [1; 16],
+        timers: Timers::DEFAULT,
+        purpose: Purpose::Dev,
+        ca_certificate: Vec::new(),
+        ca_private_key: SealedToken::from_bytes(Vec::new()),
+        domain_key: SealedDomainKey { id: DomainKeyId::new([1; 16]), copies: Vec::new() },
+        node: 1,
+        root,
+        operator: "arn:aws:iam::111122223333:user/operator".parse().expect("an ARN"),
+        operator_certificate: (vec![1], Timestamp(1)),
+        authorities: Vec::new(),
+    };
+    Command::InitializeRegion(Box::new(initialization))
+}
+
 /// Starts nodes 1 and 2. Node 1 has initialized a Region of its own.
 async fn two_nodes(
     network: &Arc<TestNetwork>,
@@ -214,25 +235,7 @@ async fn node_that_is_removed_while_it_runs_finds_out() {
     let removed = network.nodes.lock()[&2].clone();
     assert_eq!(removed.fatal_error(), None);
     leader.remove(2, TIMEOUT).await.expect("removed");
-    let root: RootId = format!("memory:{}", "0".repeat(32)).parse().expect("a root id");
-    let initialization = Initialization {
-        recovery_key: None,
-        version: keyward_state::RegionVersion::OLDEST,
-        region: "eu-west-1".parse().expect("a Region name"),
-        region_id: [1; 16],
-        timers: Timers::DEFAULT,
-        purpose: Purpose::Dev,
-        ca_certificate: Vec::new(),
-        ca_private_key: SealedToken::from_bytes(Vec::new()),
-        domain_key: SealedDomainKey { id: DomainKeyId::new([1; 16]), copies: Vec::new() },
-        node: 1,
-        root,
-        operator: "arn:aws:iam::111122223333:user/operator".parse().expect("an ARN"),
-        operator_certificate: (vec![1], Timestamp(1)),
-        authorities: Vec::new(),
-    };
-    let commands =
-        [Command::InitializeRegion(Box::new(initialization)), Command::RemoveNodeRoots { node: 2 }];
+    let commands = [initialize(RegionVersion::OLDEST), Command::RemoveNodeRoots { node: 2 }];
     for (id, command) in (1..).zip(commands) {
         let envelope = Envelope { command, ..envelope(id) };
         leader.propose(envelope, TIMEOUT).await.expect("acknowledged").expect("applied");
@@ -307,4 +310,32 @@ async fn node_without_a_lease_blames_a_missing_majority_only_if_it_has_peers() {
         RealEnv.timeout(6 * TIMEOUT, lease_ends).await.expect("the lease ends");
         assert_eq!(leader.admit(TIMEOUT).await.err(), Some(expected));
     }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn former_leader_that_has_not_applied_its_log_rejects_no_change_for_its_version() {
+    let (network, log) = (Arc::new(TestNetwork::default()), Arc::new(MemStore::default()));
+    let start = async |id, log: Arc<MemStore>| {
+        let config = NodeConfig::new(id, format!("127.0.0.1:{id}"), Timers::DEFAULT);
+        let transport = Arc::new(TestTransport(Arc::clone(&network), id));
+        let node = Node::start(config, RealEnv, log, Arc::new(MemStore::default()), transport);
+        let node = node.await.expect("a node");
+        network.nodes.lock().insert(id, Arc::clone(&node));
+        node
+    };
+    let (leader, follower) = (start(1, Arc::clone(&log)).await, start(2, Arc::default()).await);
+    leader.initialize_region().await.expect("initialized");
+    leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
+    leader.promote(2, TIMEOUT).await.expect("promoted");
+    let first = Envelope { command: initialize(RegionVersion::NEWEST), ..envelope(1) };
+    follower.propose(first, TIMEOUT).await.expect("acknowledged").expect("applied");
+    while follower.state().version() < RegionVersion::NEWEST {
+        RealEnv.sleep(Duration::from_millis(10)).await;
+    }
+
+    // A power cut keeps the log, and can lose the whole state.
+    leader.stop().await;
+    start(1, log).await;
+    let change = Envelope { command: Command::SetRootKinds(Default::default()), ..envelope(2) };
+    follower.propose(change, TIMEOUT).await.expect("acknowledged").expect("applied");
 }
