@@ -181,6 +181,7 @@ def test_locked_nodes_can_only_pass_on_shares(site):
         roots[number] = add_root_in_shares(first, number, node)
         first(f"root remove {number} {file['Root']}")
     keys = {number: presented_key(node.aws) for number, node in nodes.items()}
+    assert "nobody could unlock the Region" in first.fails("approval require SubmitShare")
 
     unlock_key = (nodes[2].directory / "data/unlock-key.pem").read_bytes()
     assert clear_keys(nodes[2].directory) == {certified_key(unlock_key)} != {keys[2]}

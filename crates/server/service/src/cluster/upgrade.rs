@@ -10,6 +10,7 @@ use keyward_state::{Command, RegionVersion, State};
 use super::Cluster;
 use crate::access::call::OperatorCall;
 use crate::errors::invalid_state;
+use crate::identities::approvals::{check_elects_without_shares, guards_shares};
 
 /// How long a node may take to report its version before an upgrade is finalized.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -79,6 +80,11 @@ impl<E: NodeEnv> Cluster<E> {
                 obstacles.join("; ")
             ))
             .because(Reason::MemberNotReady));
+        }
+        if version >= RegionVersion::SEALED_NODE_KEYS
+            && state.approval_rule().as_deref().is_some_and(guards_shares)
+        {
+            check_elects_without_shares(&state, &members)?;
         }
         self.host.change(call.deadline, Command::FinalizeUpgrade { version, nodes }).await?;
         tracing::info!(by = %call.caller.principal, %version, "the upgrade was finalized");
