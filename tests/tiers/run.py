@@ -182,7 +182,9 @@ class Run:
             simulator = pool.submit(self.simulator)
             stored = pool.submit(self.python, "stored-data", [STORED_DATA], 2, ("nice", "-n", "5"))
             rust = self.rust(f"not ({COSTS} | {SIMULATOR})", "long")
-            python = self.python("python", ["tests", f"--ignore={STORED_DATA}", f"--ignore={ROLLING}"], self.tier.workers)
+            python = self.python(
+                "python", ["tests", f"--ignore={STORED_DATA}", f"--ignore={ROLLING}"], self.tier.workers
+            )
             return [costs, rolling, rust, python, stored.result(), simulator.result()]
 
     def finish(self) -> Results:
