@@ -325,10 +325,10 @@ async fn former_leader_that_has_not_applied_its_log_rejects_no_change_for_its_ve
     };
     let (leader, follower) = (start(1, Arc::clone(&log)).await, start(2, Arc::default()).await);
     leader.initialize_region().await.expect("initialized");
+    let first = Envelope { command: initialize(RegionVersion::NEWEST), ..envelope(1) };
+    leader.propose(first, TIMEOUT).await.expect("acknowledged").expect("applied");
     leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
     leader.promote(2, TIMEOUT).await.expect("promoted");
-    let first = Envelope { command: initialize(RegionVersion::NEWEST), ..envelope(1) };
-    follower.propose(first, TIMEOUT).await.expect("acknowledged").expect("applied");
     while follower.state().version() < RegionVersion::NEWEST {
         RealEnv.sleep(Duration::from_millis(10)).await;
     }
