@@ -44,6 +44,8 @@ use std::sync::Arc;
 
 use clap::Parser;
 use keyward_env::{Env, RealEnv};
+#[cfg(test)]
+use keyward_features as _;
 use keyward_listener::Listener;
 use rustix::process::{self, DumpableBehavior, Resource, Rlimit, Signal};
 use tokio::signal::unix::{SignalKind, signal};
