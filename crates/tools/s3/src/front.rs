@@ -12,7 +12,6 @@ use http::{HeaderValue, StatusCode};
 use keyward_env::{Env, RealEnv};
 use keyward_sigv4::{canonical_query, encode_path};
 use s3s::access::{S3Access, S3AccessContext};
-use s3s::config::{S3Config, StaticConfigProvider};
 use s3s::service::{S3Service, S3ServiceBuilder};
 use s3s::{Body, HttpRequest, HttpResponse, S3Error, S3Result, s3_error};
 use tracing::Instrument;
@@ -50,10 +49,6 @@ impl Server {
         // `s3s` checks access only if it has a provider of secrets. This provider has none.
         s3.set_auth(s3s::auth::SimpleAuth::new());
         s3.set_access(SameOperation);
-        let mut settings = S3Config::default();
-        // As in S3, `x-id` is only for logs.
-        settings.operation_id_routing = false;
-        s3.set_config(Arc::new(StaticConfigProvider::new(Arc::new(settings))));
         Ok(Self {
             region: config.region.clone(),
             keys: Keys::new(keyward.clone(), Duration::from_secs(config.bucket_key_seconds)),
@@ -173,11 +168,8 @@ impl Server {
         }
         let body = match request.operation.name {
             "PutBucketPolicy" => body,
-            operation => {
-                let text = xml::normalize(&body)?;
-                xml::check_children(operation, &text)?;
-                text.into()
-            }
+            "PutBucketEncryption" => xml::without_blocked_types(xml::normalize(&body)?)?.into(),
+            _ => xml::normalize(&body)?.into(),
         };
         let response = self.dispatch(call, body.clone().into()).await?;
         if response.status() == StatusCode::BAD_REQUEST {

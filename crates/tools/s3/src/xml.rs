@@ -1,9 +1,10 @@
 //! Keeps names intact in XML. `s3s` writes control characters as they are, and does not read text
 //! quite as XML 1.0 says.
 
-use quick_xml::events::Event;
 use s3s::xml::{DeError, Deserialize, Deserializer};
 use s3s::{S3Result, dto, s3_error};
+
+use crate::error::not_implemented;
 
 pub const DECLARATION: &str = r#"<?xml version="1.0" encoding="UTF-8"?>"#;
 
@@ -67,38 +68,30 @@ pub fn normalize(body: &[u8]) -> S3Result<String> {
     Ok(normal)
 }
 
-/// Rejects an unknown child of the body's root. `s3s` skips it, so a misspelled `<Part>` would be
-/// missing from its object.
-pub fn check_children(operation: &str, body: &str) -> S3Result {
-    let known: &[&str] = match operation {
-        "CompleteMultipartUpload" => &["Part"],
-        "DeleteObjects" => &["Object", "Quiet"],
-        "PutBucketEncryption" => &["Rule"],
-        "PutObjectTagging" => &["TagSet"],
-        _ => return Ok(()),
-    };
-    let (mut reader, mut depth) = (quick_xml::Reader::from_str(body), 0);
-    reader.config_mut().expand_empty_elements = true;
-    loop {
-        match reader.read_event() {
-            Ok(Event::Start(element)) => {
-                let name = element.local_name();
-                if depth == 1 && !known.contains(&name.as_ref()) {
-                    return Err(s3_error!(
-                        MalformedXML,
-                        "The element <{:.64}> is unknown in this place. Use <{}>.",
-                        name.as_ref(),
-                        known.join("> or <")
-                    ));
-                }
-                depth += 1;
-            }
-            Ok(Event::End(_)) => depth -= 1,
-            // `s3s` rejects what is not XML, and `explain` says why.
-            Ok(Event::Eof) | Err(_) => return Ok(()),
-            Ok(_) => {}
-        }
+/// Removes `BlockedEncryptionTypes`, which `s3s` does not know. SSE-C is always blocked here.
+pub fn without_blocked_types(mut text: String) -> S3Result<String> {
+    const END: &str = "</BlockedEncryptionTypes>";
+    const EMPTY: &str = "<BlockedEncryptionTypes/>";
+    #[derive(serde::Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct Blocked {
+        #[serde(default, rename = "EncryptionType")]
+        types: Vec<String>,
     }
+    let Some(start) = text.find("<BlockedEncryptionTypes>") else {
+        return Ok(text.replacen(EMPTY, "", 1).replacen(&EMPTY.replace('/', " /"), "", 1));
+    };
+    let malformed =
+        || s3_error!(MalformedXML, "BlockedEncryptionTypes must be a list of EncryptionType.");
+    let end = start + text[start..].find(END).ok_or_else(malformed)? + END.len();
+    let blocked: Blocked = quick_xml::de::from_str(&text[start..end]).map_err(|_| malformed())?;
+    if blocked.types.iter().any(|name| name != "SSE-C") {
+        return Err(not_implemented(
+            "other BlockedEncryptionTypes than SSE-C, which is always blocked",
+        ));
+    }
+    text.replace_range(start..end, "");
+    Ok(text)
 }
 
 /// Fails with the cause if `s3s` cannot read the body of an operation. Its own error has no message.
@@ -123,8 +116,7 @@ pub fn explain(operation: &str, body: &[u8]) -> S3Result {
         "PutBucketEncryption" => explain_as::<dto::ServerSideEncryptionConfiguration>(
             body,
             "ServerSideEncryptionConfiguration",
-            "Rule ApplyServerSideEncryptionByDefault SSEAlgorithm KMSMasterKeyID BucketKeyEnabled \
-             BlockedEncryptionTypes EncryptionType",
+            "Rule ApplyServerSideEncryptionByDefault SSEAlgorithm KMSMasterKeyID BucketKeyEnabled",
         ),
         "PutObjectTagging" => explain_as::<dto::Tagging>(body, "Tagging", "TagSet Tag Key Value"),
         _ => Ok(()),
@@ -209,8 +201,8 @@ mod tests {
                     && !elements.contains("<!")
                     && !elements.contains("<?")
             );
-            let check = |it| check_children(it, &normal).and(explain(it, normal.as_bytes()));
-            operations.map(|operation| check(operation).is_ok()).contains(&true)
+            let Ok(body) = without_blocked_types(normal) else { return false };
+            operations.map(|operation| explain(operation, body.as_bytes()).is_ok()).contains(&true)
         });
     }
 }

@@ -67,7 +67,7 @@ impl Call {
             .store
             .run(move |store| store.create_bucket(&bucket).map(|()| drop(claim)))
             .await?;
-        Ok(S3Response::new(dto::CreateBucketOutput { location, bucket_arn: None }))
+        Ok(S3Response::new(dto::CreateBucketOutput { location }))
     }
 
     pub async fn head_bucket(&self) -> Response<dto::HeadBucketOutput> {
@@ -109,7 +109,6 @@ impl Call {
                 }),
             }),
             bucket_key_enabled: Some(default.bucket_key),
-            blocked_encryption_types: None,
         }];
         let configuration = Some(dto::ServerSideEncryptionConfiguration { rules });
         Ok(S3Response::new(dto::GetBucketEncryptionOutput {
@@ -126,12 +125,6 @@ impl Call {
         let [rule] = &input.server_side_encryption_configuration.rules[..] else {
             return Err(malformed());
         };
-        let blocked = rule.blocked_encryption_types.iter().flat_map(|it| &it.encryption_type);
-        if blocked.flatten().any(|it| it.as_str() != dto::EncryptionType::SSE_C) {
-            return Err(not_implemented(
-                "other BlockedEncryptionTypes than SSE-C, which is always blocked",
-            ));
-        }
         let default =
             rule.apply_server_side_encryption_by_default.as_ref().ok_or_else(malformed)?;
         let (is_aes256, key_id) =

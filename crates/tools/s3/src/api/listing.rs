@@ -98,7 +98,6 @@ impl Call {
                 name: Some(name),
                 creation_date: timestamp(created),
                 bucket_region: Some(region.clone()),
-                bucket_arn: None,
             }));
         }
         buckets.sort_by(|a, b| a.name.cmp(&b.name));
