@@ -46,8 +46,9 @@ def with_old_records(file: bytes) -> bytes:
 def ensure_recovery_key(keyward: Callable[..., str], directory: pathlib.Path) -> None:
     """Gives a Region a recovery key if it has none. `keyward` runs a command of its operator."""
     if json.loads(keyward("recovery-key", "show", "--output", "json"))["Fingerprint"] is None:
-        keyward("recovery-key", "create", directory / "first-recovery.key")
-        keyward("recovery-key", "set", directory / "first-recovery.key.pub")
+        file = directory / f"recovery-{uuid.uuid4().hex[:8]}.key"
+        keyward("recovery-key", "create", file)
+        keyward("recovery-key", "set", f"{file}.pub")
 
 
 class Job:

@@ -263,6 +263,7 @@ def test_verify_compares_with_the_authority_and_the_heads_that_it_is_given(regio
     foreign = stored.call("backup", "verify", KEYWARD_CA=other["KEYWARD_CA"])
     assert "unknown signer" in foreign.stdout
     # The other Region's node 1 has an intact chain too, with heads that match it.
+    ensure_recovery_key(lambda *words: regions.keyward(*words, region=OTHER_REGION), stored.directory)
     stored("run", "--to", "other", "--no-renew", **other)
     shutil.rmtree(stored.store / "audit")
     shutil.copytree(stored.directory / "other/audit", stored.store / "audit")

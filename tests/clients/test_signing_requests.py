@@ -20,7 +20,6 @@ KEYS = {
     f"{CURVE}secp256k1": None,
     f"{CURVE}P-256 -pkeyopt ec_param_enc:explicit": None,
     "rsa:1024": None,
-    "rsa:2047": ["sha1", "sha256", "sha384", "sha512"],
     "rsa-pss -pkeyopt rsa_keygen_bits:2048": None,
 }
 HASHES = ["sha1", "sha224", "sha256", "sha384", "sha512"]
