@@ -45,7 +45,8 @@ def with_old_records(file: bytes) -> bytes:
 
 def ensure_recovery_key(keyward: Callable[..., str], directory: pathlib.Path) -> None:
     """Gives a Region a recovery key if it has none. `keyward` runs a command of its operator."""
-    if json.loads(keyward("recovery-key", "show", "--output", "json"))["Fingerprint"] is None:
+    # A key has a hash, in a table as in JSON.
+    if not re.search("[0-9a-f]{64}", keyward("recovery-key", "show")):
         file = directory / f"recovery-{uuid.uuid4().hex[:8]}.key"
         keyward("recovery-key", "create", file)
         keyward("recovery-key", "set", f"{file}.pub")

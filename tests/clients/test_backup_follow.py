@@ -200,7 +200,7 @@ def test_retention_says_until_when_it_holds_a_key_and_keeps_the_last_recoverable
         (recoverable,) = site.job.snapshots()
         site("recovery-key remove")
         for _ in range(2):
-            assert any("keeps the last" in text for text in site.job("run", "--keep-snapshots=1")["Warnings"])
+            assert "keeps the last" in site.job.fails("run", "--keep-snapshots=1")
     with site.restored(f"--snapshot-name {recoverable}") as (_, app):
         assert decrypts(app, blob)
 

@@ -1,6 +1,7 @@
 """The lineage, and no clock, decides what a restore takes from its sources."""
 
 import datetime
+import json
 import os
 import shutil
 import time
@@ -132,7 +133,9 @@ def test_a_kept_snapshot_stays_intact_while_retention_deletes_those_after_it(bin
             with site.job.following("--keep-snapshots=1"):
                 site.new_key()
                 site.until_stored()
-        assert [it["Status"] for it in site.job("verify")["Snapshots"]] == ["intact", "intact"]
+        verified = site.job.call("backup", "verify")
+        assert "the newest snapshot is intact, but no recovery key" in verified.stderr
+        assert [it["Status"] for it in json.loads(verified.stdout)["Snapshots"]] == ["intact", "intact"]
         assert len(list(site.job.store.glob("labels/*"))) == 2
 
 
