@@ -252,9 +252,11 @@ impl Peer {
         *outgoing.uri_mut() = self.endpoint.url(target)?;
         let header =
             PeerRequest { region: self.own_region.clone(), source_ip: request.source_ip, purpose };
-        let mut secret: HeaderValue = self.secret.0.parse()?;
+        let mut secret: HeaderValue = self.secret.0.as_bytes().try_into()?;
         secret.set_sensitive(true);
-        outgoing.headers_mut().insert(PEER_HEADER, serde_json::json!(header).to_string().parse()?);
+        outgoing
+            .headers_mut()
+            .insert(PEER_HEADER, serde_json::json!(header).to_string().as_bytes().try_into()?);
         outgoing.headers_mut().insert(SECRET_HEADER, secret);
         Ok(outgoing)
     }

@@ -191,7 +191,7 @@ fn read_headers(head: &Parts, query: &Query) -> S3Result<Pairs> {
         if is_amz(name) && !SIGNATURE_PARAMETERS.contains(&name.as_str()) {
             let header: http::HeaderName = name.parse().map_err(|_| invalid(name))?;
             if all
-                .insert(header, value.parse().map_err(|_| invalid(name))?)
+                .insert(header, value.as_bytes().try_into().map_err(|_| invalid(name))?)
                 .is_some_and(|old| old != value)
             {
                 return Err(invalid(name));

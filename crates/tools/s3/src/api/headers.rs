@@ -111,7 +111,7 @@ impl Headers {
 
     pub fn encode(&self) -> S3Result<HeaderMap> {
         let encode = |(name, value): (&String, &String)| {
-            let header = name.parse::<HeaderName>().ok().zip(value.parse().ok());
+            let header = name.parse::<HeaderName>().ok().zip(value.as_bytes().try_into().ok());
             header.ok_or_else(|| s3_error!(InvalidArgument, "The value of {name} is invalid."))
         };
         self.0.iter().map(encode).collect()
