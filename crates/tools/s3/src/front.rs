@@ -171,6 +171,7 @@ impl Server {
             "PutBucketEncryption" => xml::without_blocked_types(xml::normalize(&body)?)?.into(),
             _ => xml::normalize(&body)?.into(),
         };
+        xml::check_children(request.operation.name, &String::from_utf8_lossy(&body))?;
         let response = self.dispatch(call, body.clone().into()).await?;
         if response.status() == StatusCode::BAD_REQUEST {
             xml::explain(request.operation.name, &body)?;

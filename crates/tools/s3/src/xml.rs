@@ -1,6 +1,7 @@
 //! Keeps names intact in XML. `s3s` writes control characters as they are, and does not read text
 //! quite as XML 1.0 says.
 
+use quick_xml::events::Event;
 use s3s::xml::{DeError, Deserialize, Deserializer};
 use s3s::{S3Result, dto, s3_error};
 
@@ -92,6 +93,40 @@ pub fn without_blocked_types(mut text: String) -> S3Result<String> {
     }
     text.replace_range(start..end, "");
     Ok(text)
+}
+
+/// Rejects an unknown child of the body's root. `s3s` skips it, so a misspelled `<Part>` would be
+/// missing from its object.
+pub fn check_children(operation: &str, body: &str) -> S3Result {
+    let known: &[&str] = match operation {
+        "CompleteMultipartUpload" => &["Part"],
+        "DeleteObjects" => &["Object", "Quiet"],
+        "PutBucketEncryption" => &["Rule"],
+        "PutObjectTagging" => &["TagSet"],
+        _ => return Ok(()),
+    };
+    let (mut reader, mut depth) = (quick_xml::Reader::from_str(body), 0);
+    reader.config_mut().expand_empty_elements = true;
+    loop {
+        match reader.read_event() {
+            Ok(Event::Start(element)) => {
+                let name = element.local_name();
+                if depth == 1 && !known.contains(&name.as_ref()) {
+                    return Err(s3_error!(
+                        MalformedXML,
+                        "The element <{:.64}> is unknown in this place. Use <{}>.",
+                        name.as_ref(),
+                        known.join("> or <")
+                    ));
+                }
+                depth += 1;
+            }
+            Ok(Event::End(_)) => depth -= 1,
+            // `s3s` rejects what is not XML, and `explain` says why.
+            Ok(Event::Eof) | Err(_) => return Ok(()),
+            Ok(_) => {}
+        }
+    }
 }
 
 /// Fails with the cause if `s3s` cannot read the body of an operation. Its own error has no message.
