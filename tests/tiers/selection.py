@@ -10,7 +10,8 @@ QUICK_PYTHON = {
     "surface/": "",
     "tiers/": "",
     # The newest stored data.
-    "upgrade/test_stored_data": LAST_RELEASE,
+    "upgrade/test_stored_data.py": LAST_RELEASE,
+    "upgrade/test_stored_data_0_20.py": "",
 }
 # The commits that were released.
 RELEASED = {"7133692", "ac50cd6", "b3a7e88", "76fa964", LAST_RELEASE}
