@@ -192,7 +192,12 @@ def after_restore(call):
     elif call.arguments == ["key", "decrypt", "files/pending-deletion.ciphertext"]:
         call.response = {"Error": "DisabledException"}
     elif call.arguments == ["approval", "list"]:
-        call.response["Approvals"] = []
+        # From Region version 18 on, a request that has ended stays in the list.
+        call.response["Approvals"] = [it for it in call.response["Approvals"] if "VoidBecause" in it]
+        for request in call.response["Approvals"]:
+            if request["Status"] != "Denied":
+                why = "the Region has returned to an older state"
+                request.update(Status="Void", VoidBecause=why, CanReview=False, DecidedBy=None)
     elif call.arguments == ["break-glass", "status"]:
         for seal in call.response["Accounts"]:
             if seal["Status"] == "Sealed":
