@@ -196,9 +196,14 @@ impl<E: NodeEnv> Cluster<E> {
         let (hsm, roots) = (&self.host.hsm, self.list_roots());
         let failing = roots.iter().filter(|root| root.is_failing());
         let failing_roots: Vec<_> = failing.map(|root| root.id.to_string()).collect();
-        let active = self.host.node.state().region.as_ref().map(|facts| facts.active_domain_key);
-        let is_sealed =
-            failing_roots.len() == roots.len() && active.is_some_and(|id| !hsm.has_domain_key(id));
+        let state = self.host.node.state();
+        let closed = state.region.as_ref().map(|facts| facts.active_domain_key);
+        let closed = closed.filter(|id| !hsm.has_domain_key(*id));
+        // A new node's root can be healthy, and still have no copy.
+        let is_sealed = closed.is_some_and(|id| {
+            let mut working = roots.iter().filter(|root| !root.is_failing());
+            working.all(|root| state.domain_keys_without(&root.id).contains(&id))
+        });
         // A fault can have become another one since the last round.
         self.update_findings(&self.host.node.state());
         let findings = self.observations.lock().findings.clone();
