@@ -379,7 +379,10 @@ impl QuotaCallers {
         // Slow clocks admit proportionally less.
         let clock_ppm = 1_000_000 - u64::try_from(cluster.slowest_ppm()).unwrap_or(0);
         let seconds = MEASURED.as_secs();
-        let least = rate * seconds * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
+        // A bucket of one token does not refill while it is full. At 1.5 times the rate, even an ideal one
+        // admits only every second call (docs/reference/account-limits.md).
+        let ideal = if burst == 1 { rate * seconds * 3 / 4 } else { rate * seconds };
+        let least = ideal * ADMITTED_PERMILLE / 1000 * clock_ppm / 1_000_000;
         // One call may fall just outside the measured period.
         if got + 1 < least {
             let nodes = cluster.describe();
