@@ -329,9 +329,7 @@ async fn former_leader_that_has_not_applied_its_log_rejects_no_change_for_its_ve
     leader.propose(first, TIMEOUT).await.expect("acknowledged").expect("applied");
     leader.add_learner(2, "127.0.0.1:2", TIMEOUT).await.expect("added");
     leader.promote(2, TIMEOUT).await.expect("promoted");
-    while follower.state().version() < RegionVersion::NEWEST {
-        RealEnv.sleep(Duration::from_millis(10)).await;
-    }
+    assert!(follower.wait_for(TIMEOUT, |state| state.version() == RegionVersion::NEWEST).await);
 
     // A power cut keeps the log, and can lose the whole state.
     leader.stop().await;
