@@ -204,3 +204,19 @@ def test_locked_nodes_can_only_pass_on_shares(site):
 
     first(f"root rotate 2 {roots[2][0]} file --path {nodes[2].directory}/second.key")
     wait_until(lambda: not clear_keys(nodes[2].directory))
+
+
+def test_no_removal_locks_a_region_whose_rule_guards_shares(site):
+    first = site.machine().initialize()
+    nodes = {1: first, 2: join(site, first), 3: join(site, first)}
+    create_keepers(first)
+    files = {number: roots_of(first, number)[0]["Root"] for number in nodes}
+    for number in [2, 3]:
+        add_root_in_shares(first, number, nodes[number])
+    first(f"root remove 3 {files[3]}")
+    first("approval require SubmitShare")
+
+    for command in [f"root remove 2 {files[2]}", "cluster remove 2", "cluster retire 2"]:
+        assert "nobody could unlock the Region" in first.fails(command)
+    assert len(first("cluster status")["Nodes"]) == 3 and len(roots_of(first, 2)) == 2
+    assert first.run("cluster remove 3").returncode == 0

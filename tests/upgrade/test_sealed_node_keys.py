@@ -7,7 +7,7 @@ import pytest
 from node_keys import ask_as_node, clear_keys, presented_key
 from root_support import open_site
 from support import ROOT, wait_until
-from test_node_keys import add_root_in_shares, create_keepers, join, launch_again, restart
+from test_node_keys import add_root_in_shares, create_keepers, join, launch_again, restart, roots_of
 
 FINALIZE = "cluster upgrade finalize --yes"
 REPLACED = "has replaced its TLS key"
@@ -81,3 +81,17 @@ def test_shares_start_a_node_that_has_sealed_its_key_while_they_were_not_submitt
             node(f"root submit-share 1 {root}", stdin=share)
         wait_until(lambda: presented_key(node.aws) not in clear_keys(node.directory))
         assert node.decrypts()
+
+
+def test_finalizing_does_not_lock_a_region_whose_rule_guards_shares(site, binary):
+    node = site.machine().initialize()
+    create_keepers(node)
+    [file] = roots_of(node, 1)
+    root, shares = add_root_in_shares(node, 1, node)
+    run_with(binary, [node])
+    for share in shares:
+        node(f"root submit-share 1 {root}", stdin=share)
+    node(f"root remove 1 {file['Root']}")
+    node("approval require SubmitShare")
+    assert "nobody could unlock the Region" in node.fails(FINALIZE)
+    assert node("cluster upgrade status")["RegionVersion"] == 18

@@ -7,6 +7,7 @@ mod break_glass_changes;
 pub(crate) mod context;
 mod decisions;
 pub(crate) mod development;
+pub(crate) mod guarded_shares;
 pub(crate) mod iam_read;
 pub(crate) mod iam_write;
 mod keepers;

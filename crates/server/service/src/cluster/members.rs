@@ -17,6 +17,7 @@ use super::upgrade::check_joining_version;
 use crate::access::call::OperatorCall;
 use crate::errors::{internal_error, invalid_state, membership_error};
 use crate::host::STEP_TIMEOUT;
+use crate::identities::guarded_shares::check_stays_unlockable;
 use crate::messages::{AppRequest, AppResponse, LeaderCommand, LeaderResponse};
 use crate::resolve::host_of;
 
@@ -255,6 +256,7 @@ impl<E: NodeEnv> Cluster<E> {
             ));
         }
         if !has_left {
+            self.check_unlockable_without(node)?;
             self.host
                 .node
                 .remove(node, self.host.remaining(deadline))
@@ -266,6 +268,13 @@ impl<E: NodeEnv> Cluster<E> {
         self.certificates.replace_authority(deadline).await?;
         self.host.change(deadline, Command::RemoveNodeRoots { node }).await?;
         Ok(())
+    }
+
+    /// Fails if nobody could unlock the Region once this member has left.
+    pub(super) fn check_unlockable_without(&self, node: NodeId) -> Result<(), KmsError> {
+        let mut members = self.host.node.members();
+        members.retain(|member| member.node != node);
+        check_stays_unlockable(&self.host.node.state(), &members, |_| true)
     }
 
     pub(crate) async fn transfer_as_leader(

@@ -68,6 +68,7 @@ impl<E: NodeEnv> Cluster<E> {
         if !members.iter().any(|member| member.voter && member.node != node) {
             return refuse("it is the only voter: add another node first".to_owned());
         }
+        self.check_unlockable_without(node)?;
         for member @ Member { node: id, .. } in &members {
             if self.host.node.status_of(member, STATUS_TIMEOUT * 4).await.is_none() {
                 return refuse(format!(

@@ -18,6 +18,7 @@ use keyward_state::{Command, RegionVersion, RootKinds, State};
 use super::Cluster;
 use crate::access::call::OperatorCall;
 use crate::errors::{hsm_error, internal_error, invalid_state};
+use crate::identities::guarded_shares::check_stays_unlockable;
 use crate::messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};
 use crate::messages::{AppRequest, AppResponse};
 use crate::resolve::principal_arn;
@@ -419,6 +420,7 @@ impl<E: NodeEnv> Cluster<E> {
             ))
             .because(Reason::LastRoot));
         }
+        check_stays_unlockable(&state, &self.host.node.members(), |other| other.id != root)?;
         // The node must be able to start with the roots that are left.
         if !sufficient.iter().any(|other| self.starts_with_root(&other.id)) {
             sealed?;

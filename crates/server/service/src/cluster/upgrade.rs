@@ -10,7 +10,7 @@ use keyward_state::{Command, RegionVersion, State};
 use super::Cluster;
 use crate::access::call::OperatorCall;
 use crate::errors::invalid_state;
-use crate::identities::approvals::{check_elects_without_shares, guards_shares};
+use crate::identities::guarded_shares::check_unlockable;
 
 /// How long a node may take to report its version before an upgrade is finalized.
 const VERSION_TIMEOUT: Duration = Duration::from_secs(2);
@@ -81,10 +81,8 @@ impl<E: NodeEnv> Cluster<E> {
             ))
             .because(Reason::MemberNotReady));
         }
-        if version >= RegionVersion::SEALED_NODE_KEYS
-            && state.approval_rule().as_deref().is_some_and(guards_shares)
-        {
-            check_elects_without_shares(&state, &members)?;
+        if version >= RegionVersion::SEALED_NODE_KEYS {
+            check_unlockable(&state, state.approval_rule().as_deref(), &members, |_| true)?;
         }
         self.host.change(call.deadline, Command::FinalizeUpgrade { version, nodes }).await?;
         tracing::info!(by = %call.caller.principal, %version, "the upgrade was finalized");

@@ -13,15 +13,15 @@ use keyward_api::responses::{Done, OpenRequest, OpenRequests, TwoPersonRule};
 use keyward_api::{Operation, RPCS, Rpc, Value as Member};
 use keyward_audit::{Audience, Value};
 use keyward_env::sabotage::{Bug, on};
-use keyward_hsm::RootKind;
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_model::{KeyArn, KmsError, Reason, Timestamp};
-use keyward_raft::{Member as ClusterMember, NodeEnv};
+use keyward_raft::NodeEnv;
 use keyward_state::{
     Approval, ApprovalRule, ApprovalStatus, ApproverProof, Command, RegionVersion, Reply, State,
 };
 
 use super::context::{ActionContext, date};
+use super::guarded_shares::check_unlockable;
 use super::{Identities, request_digest};
 use crate::access::authenticate::Identity;
 use crate::access::authorize::principals;
@@ -147,32 +147,6 @@ pub(crate) fn is_named(state: &State, name: &str) -> bool {
         None if name == IDENTITY_CHANGES => names(state, name, &[Needs::InAccess]),
         None => names(state, name, &[]),
     }
-}
-
-/// Returns whether a share can be submitted only with an approval.
-pub(crate) fn guards_shares(rule: &ApprovalRule) -> bool {
-    rule.operations.contains("SubmitShare")
-}
-
-/// Fails unless a majority of the voters starts without shares. A locked node does not vote, and
-/// an approval needs a leader, so no share could be approved after a power cut.
-pub(crate) fn check_elects_without_shares(
-    state: &State,
-    members: &[ClusterMember],
-) -> Result<(), KmsError> {
-    let voters = || members.iter().filter(|member| member.voter);
-    let starts = |voter: &&ClusterMember| {
-        state.roots_of(voter.node).any(|root| !RootKind::Shamir.is_of(&root.id))
-    };
-    if voters().filter(starts).count() > voters().count() / 2 {
-        return Ok(());
-    }
-    Err(crate::errors::invalid_state(
-        "the two-person rule would guard SubmitShare while no majority of the voters starts without \
-         shares, so nobody could unlock the Region after a power cut: leave SubmitShare out of \
-         `keyward approval require`, or give a majority another kind of root"
-            .to_owned(),
-    ))
 }
 
 fn names(state: &State, name: &str, declared: &[Needs]) -> bool {
@@ -466,10 +440,8 @@ impl<E: NodeEnv> Identities<E> {
         ctx: &ActionContext<'_>,
     ) -> Result<ActionResponse, KmsError> {
         let rule = ctx.new_rule()?;
-        if ctx.state.version() >= RegionVersion::SEALED_NODE_KEYS
-            && rule.as_ref().is_some_and(guards_shares)
-        {
-            check_elects_without_shares(ctx.state, &self.host.node.members())?;
+        if ctx.state.version() >= RegionVersion::SEALED_NODE_KEYS {
+            check_unlockable(ctx.state, rule.as_ref(), &self.host.node.members(), |_| true)?;
         }
         self.host.change(ctx.deadline, Command::SetApprovalRule(rule)).await.map(|_| Done {}.into())
     }
