@@ -27,7 +27,6 @@ mod key_types;
 mod key_uses;
 mod links;
 mod memory;
-mod old_names;
 mod patient;
 mod quotas;
 mod recover;
