@@ -28,7 +28,6 @@ mod failover;
 #[cfg(test)]
 #[path = "../../../tests/support/fuzz.rs"]
 mod fuzz;
-mod old_names;
 mod session;
 mod user_agent;
 
@@ -37,7 +36,5 @@ pub use data_keys::{CacheLimits, Context, DataKey, DataKeyCache};
 pub use data_plane::DataPlane;
 pub use error::{CallError, DetailedError, NoAnswer};
 pub use failover::{FailoverConfig, RegionalClient, region_independent_key_id};
-#[doc(hidden)]
-pub use old_names::{Repeat, in_any_region};
 pub use session::{KeySource, NO_SESSION, SessionCaller, SessionConfig, SessionConfigError};
 pub use user_agent::set_user_agent;
