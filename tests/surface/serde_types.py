@@ -17,10 +17,10 @@ SETTINGS = [
 ]
 # Which fields these reports show depends on what happens during a measurement.
 REPORTS = [
-    ("keyward bench", "tools/load/src/report.rs", "Report", "BENCH"),
-    ("keyward bench --compare", "tools/load/src/compare/mod.rs", "Comparison", None),
-    ("keyward quota fit", "tools/fit/src/report.rs", "FitReport", None),
-    ("report.json", "lab/drill/src/report.rs", "DrillReport", "DRILL"),
+    ("keyward bench", "tools/load/src/report.rs", "Report"),
+    ("keyward bench --compare", "tools/load/src/compare/mod.rs", "Comparison"),
+    ("keyward quota fit", "tools/fit/src/report.rs", "FitReport"),
+    ("report.json", "lab/drill/src/report.rs", "DrillReport"),
 ]
 SCALARS = {"bool": "boolean", r"[uif](\d+|size)|NodeId": "number", r"\(.*": "array"}
 
@@ -31,21 +31,8 @@ def settings(root: pathlib.Path) -> Iterator[str]:
 
 
 def reports(root: pathlib.Path) -> Iterator[str]:
-    """Includes the copies that `OldFields` adds."""
-    source = (root / "crates/tools/terminal/src/old_fields.rs").read_text()
-
-    def table(name: str) -> list[tuple[str, str]]:
-        return re.findall(r'\("(.*?)", "(.*?)"\)', re.search(rf"(?s)const {name}:.*? = (.*?);", source)[1])
-
-    old_texts = dict(table("OLD_TEXTS"))
-    for title, file, name, old_fields in REPORTS:
-        entries = list(fields(root, root / "crates" / file, name, "", is_input=False))
-        for path, old_name in table(old_fields) if old_fields else []:
-            pattern = r"(\." + re.sub(r"(\w+)$", r")\1\\b(.*)", path).replace("/", r"(?:\[\])?\.")
-            for found in filter(None, [re.match(pattern, entry) for entry in entries]):
-                inner = re.sub(r"\w+", lambda word: old_texts.get(word[0], word[0]), found[2])
-                entries.append(found[1] + old_name + inner)
-        yield from (f"{title} {entry}" for entry in entries)
+    for title, file, name in REPORTS:
+        yield from fields(root, root / "crates" / file, name, f"{title} ", is_input=False)
 
 
 def crate_directory(root: pathlib.Path, name: str) -> pathlib.Path:

@@ -93,5 +93,15 @@ def save_calls(path: Path, calls: list[Call]) -> None:
     path.write_text("".join(json.dumps(dataclasses.asdict(call)) + "\n" for call in calls))
 
 
+def with_current_names(call: Call) -> Call:
+    """Returns a recorded call as this version spells it."""
+    if call.arguments[:2] == ["key", "replication"]:
+        for region in call.response.get("Regions", []):
+            if "BeingMade" in region:
+                former = region.pop("BeingMade")
+                assert region.setdefault("Creating", former) == former
+    return call
+
+
 def load_calls(path: Path) -> list[Call]:
-    return [Call(**json.loads(line)) for line in path.read_text().splitlines()]
+    return [with_current_names(Call(**json.loads(line))) for line in path.read_text().splitlines()]

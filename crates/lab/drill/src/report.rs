@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use keyward_report::junit;
-use keyward_terminal::{Failure, OldFields};
+use keyward_terminal::Failure;
 use serde::Serialize;
 
 use super::definition::Drill;
@@ -227,8 +227,7 @@ impl DrillReport {
         write(HISTORY, &history_csv(drill, history))?;
         write(PAGE, &page(self, drill, history))?;
         write(JUNIT, &self.junit(invariant_class(drill)))?;
-        let mut json = serde_json::to_value(self).map_err(|e| Failure::new(e.to_string()))?;
-        OldFields::DRILL.add_to(&mut json);
+        let json = serde_json::to_value(self).map_err(|e| Failure::new(e.to_string()))?;
         let signed = signer.sign(&json)?;
         let text =
             serde_json::to_string_pretty(&signed).map_err(|e| Failure::new(e.to_string()))?;

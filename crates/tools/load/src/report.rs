@@ -419,18 +419,17 @@ impl Report {
         warnings
     }
 
-    /// Returns the report as CSV, with a line for each second. The last two columns repeat others
-    /// under their old names.
+    /// Returns the report as CSV, with a line for each second.
     #[must_use]
     pub fn csv(&self) -> String {
-        let mut text = "second,offered_per_s,succeeded_per_s,throttled_per_s,rejected_per_s,failed_per_s,in_flight,p50_ms,p90_ms,p99_ms,p999_ms,max_ms,server_cores,answered_per_s,refused_per_s\n".to_owned();
+        let mut text = "second,offered_per_s,succeeded_per_s,throttled_per_s,rejected_per_s,failed_per_s,in_flight,p50_ms,p90_ms,p99_ms,p999_ms,max_ms,server_cores\n".to_owned();
         let format =
             |value: Option<f64>| value.map(|value| format!("{value:.3}")).unwrap_or_default();
         for interval in &self.intervals {
             let at = |which: fn(&Latency) -> f64| format(interval.latency.as_ref().map(which));
             let _ = writeln!(
                 text,
-                "{:.3},{:.1},{:.1},{:.1},{:.1},{:.1},{},{},{},{},{},{},{},{:.1},{:.1}",
+                "{:.3},{:.1},{:.1},{:.1},{:.1},{:.1},{},{},{},{},{},{},{}",
                 interval.second,
                 interval.offered,
                 interval.succeeded,
@@ -444,8 +443,6 @@ impl Report {
                 at(|l| l.p999_ms),
                 at(|l| l.max_ms),
                 format(interval.server_cores),
-                interval.succeeded,
-                interval.rejected,
             );
         }
         text

@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 
 use serde_json::{Value, json};
 
-use crate::{Columns, Exit, Failure, Fields, OldFields, Row, value};
+use crate::{Columns, Exit, Failure, Fields, Row, value};
 
 /// The format of error messages.
 static ERRORS: OnceLock<Format> = OnceLock::new();
@@ -168,7 +168,7 @@ pub fn print_fields(format: Format, fields: &Fields) {
 /// Returns the text that [`print_fields`] prints.
 pub fn format_fields(format: Format, fields: &Fields) -> String {
     match format {
-        Format::Json => format_json(value(fields)),
+        Format::Json => format_json(&value(fields)),
         Format::Table => {
             let width = fields.iter().map(|(name, _)| name.len()).max().unwrap_or(0);
             let line = |(name, value)| format!("{name:width$}  {}", cell(value));
@@ -237,12 +237,11 @@ fn cell(value: &Value) -> String {
 
 /// Prints a JSON value.
 pub fn print_json(shown: impl serde::Serialize) {
-    print_line(&format_json(value(&shown)));
+    print_line(&format_json(&value(&shown)));
 }
 
-fn format_json(mut value: Value) -> String {
-    OldFields::COMMANDS.add_to(&mut value);
-    serde_json::to_string_pretty(&value).unwrap_or_default()
+fn format_json(value: &Value) -> String {
+    serde_json::to_string_pretty(value).unwrap_or_default()
 }
 
 /// The key whose alias the command has looked up.

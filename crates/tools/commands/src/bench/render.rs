@@ -4,7 +4,6 @@ use std::collections::BTreeSet;
 
 use keyward_load::aws::HttpVersion;
 use keyward_load::{Goal, Keys, Latency, Operation, Pace, Plan, Probe, Report, Search};
-use keyward_terminal::OldFields;
 use keyward_terminal::output::{errln, outln};
 
 use super::BenchCommand;
@@ -17,8 +16,7 @@ pub fn cores() -> usize {
 
 /// Returns the report as JSON.
 pub fn json(report: &Report) -> String {
-    let mut json = serde_json::to_value(report).unwrap_or_default();
-    OldFields::BENCH.add_to(&mut json);
+    let json = serde_json::to_value(report).unwrap_or_default();
     serde_json::to_string_pretty(&json).unwrap_or_default()
 }
 
