@@ -17,7 +17,6 @@ FAILURES = """
 `keyward_authentication_failures_total` counts calls. `keyward_connections_rejected_total` counts clients that fail
 earlier, for example with a foreign certificate. Health checks count in neither.
 """
-OLD_NAMES = "A node also serves these metrics under an old name, with the same values. Use the current name."
 
 
 def pairs(file: str, constant: str) -> dict[str, str]:
@@ -40,12 +39,12 @@ def failed_authentication() -> list[str]:
 
 
 def generate() -> dict[str, str]:
-    helps, renamed = pairs("node/metric_help.rs", "HELP"), pairs("node/old_metrics.rs", "RENAMED")
+    helps = pairs("node/metric_help.rs", "HELP")
     # The tests of tests/surface compare this list with a running node.
     listed = lists.read(ROOT / "tests/surface/metrics.txt") - lists.read_retired(ROOT / "tests/surface/retired.txt")
     entries = [entry.split() for entry in sorted(listed)]
     kinds = {entry[0]: entry[1] for entry in entries if len(entry) == 2}
-    differing = sorted(set(kinds) ^ {*helps, *renamed.values()})
+    differing = sorted(set(kinds) ^ set(helps))
     assert not differing, f"these metrics lack a help text, or `make surface` has not listed them: {differing}"
     labels = {name: [it[2] for it in entries if it[0] in (name, f"{name}_count") and it[2:]] for name in helps}
     notes = {name: with_values(note) for name, note in sources.descriptions("metrics", helps).items()}
@@ -66,6 +65,5 @@ def generate() -> dict[str, str]:
         rows = table(["metric", "kind and labels", "meaning"], [row(name, group["about"]) for name in names])
         blocks += [f"## {group['title']}", group["about"], rows]
     assert not left, f"add these metrics to one of the metric_groups of descriptions.toml: {left}"
-    old = table(["old name", "current name"], [(f"`{old}`", f"`{new}`") for new, old in renamed.items()])
     source = "crates/server/node/src/metric_help.rs and tests/manual/descriptions.toml"
-    return {"metrics.md": page("Metrics", source, *blocks, *failed_authentication(), "## Old names", OLD_NAMES, old)}
+    return {"metrics.md": page("Metrics", source, *blocks, *failed_authentication())}

@@ -37,7 +37,6 @@ mod metric_help;
 pub mod node_key;
 mod notify;
 pub mod observe;
-mod old_metrics;
 mod outbound;
 pub mod recovery_key;
 mod rehearsal;

@@ -22,7 +22,6 @@ use tower::ServiceExt;
 
 use crate::config::{Config, ObserveSection};
 use crate::metric_help::describe_metrics;
-use crate::old_metrics;
 use crate::usage_metrics::UsageMetrics;
 
 /// The interval between updates of the metrics of the process.
@@ -203,7 +202,7 @@ pub async fn serve_routes(listener: Listener, router: Router, proxies: Proxies) 
 
 async fn metrics_page(State(metrics): State<Option<Metrics>>) -> (StatusCode, String) {
     match metrics {
-        Some(metrics) => (StatusCode::OK, old_metrics::with_old_names(metrics.render())),
+        Some(metrics) => (StatusCode::OK, metrics.render()),
         None => (StatusCode::NOT_FOUND, "only the first node of a process serves metrics\n".into()),
     }
 }

@@ -5,8 +5,6 @@ use keyward_model::Timestamp;
 use keyward_service::Kms;
 use keyward_state::State;
 
-use crate::old_metrics;
-
 #[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
 pub fn update(kms: &Kms<RealEnv>) {
     let status = kms.node().status();
@@ -109,11 +107,9 @@ fn update_quota_metrics(kms: &Kms<RealEnv>) {
         sum.iter_mut().zip(one).for_each(|(sum, one)| *sum += one);
     }
     for (name, [admitted, throttled, share, tokens]) in sums {
-        let old_label = ("quota", old_metrics::quota_label(&name));
         let labels: Vec<metrics::Label> = ["scope", "holder", "covers", "window"]
             .into_iter()
             .zip(name)
-            .chain([old_label])
             .map(|(label, value)| metrics::Label::new(label, value))
             .collect();
         metrics::counter!("keyward_quota_admitted_total", labels.clone()).absolute(admitted);
