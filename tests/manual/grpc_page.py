@@ -5,7 +5,7 @@ from collections.abc import Iterator
 
 import routes
 import sources
-from markup import codes, page, prose, table
+from markup import page, prose, table
 from pages import ROOT
 
 INTRODUCTION = """
@@ -70,12 +70,9 @@ def actions() -> Iterator[tuple[str, ...]]:
 def generate() -> dict[str, str]:
     enum = sources.block((ROOT / "proto/keyward/options.proto").read_text(), "enum Access")
     callers = sources.descriptions("callers", [*re.findall(r"(\w+) = \d", enum), "backup"])
-    renamed = re.findall(r'\("(\w+)", "(\w+)"\)', sources.rust("model/old_names.rs"))
     blocks = [
         *(INTRODUCTION, "## Who may call", CALLERS, table(["in the tables", "means"], callers.values())),
         *services(callers),
         *("## Actions", ACTIONS, table(["action", "required parameters", "optional parameters"], actions())),
-        *("## Old names", "A node also serves these RPCs under an old name."),
-        table(["old name", "current name"], [(codes([old]), codes([new])) for old, new in renamed]),
     ]
     return {"grpc.md": page("gRPC API", "proto/ and crates/contract/api/src/actions/calls.rs", *blocks)}

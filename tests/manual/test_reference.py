@@ -75,7 +75,7 @@ def test_the_page_has_every_rpc():
     shown = sections(REFERENCE / "grpc.md", 2)
     found = [re.match(r"/keyward\.v1\.(\w+)/(\w+)", entry) for entry in rpcs.entries(ROOT) if entry.startswith("/")]
     assert found
-    assert [it[0] for it in found if f"\n| `{it[2]}` |" not in shown[it[1]] + shown["Old names"]] == []
+    assert [it[0] for it in found if f"\n| `{it[2]}` |" not in shown[it[1]]] == []
 
 
 def test_the_page_has_every_setting():

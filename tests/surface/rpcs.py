@@ -1,7 +1,6 @@
 """The RPCs, messages and enums of `proto/`, from their descriptors."""
 
 import pathlib
-import re
 import subprocess
 import sys
 import tempfile
@@ -17,17 +16,13 @@ def entries(root: pathlib.Path) -> Iterator[str]:
         protoc = [sys.executable, "-m", "grpc_tools.protoc", f"-I{root / 'proto'}", f"-o{output.name}"]
         subprocess.run([*protoc, *files], check=True)
         descriptors = FileDescriptorSet.FromString(output.read())
-    # Nodes serve renamed RPCs under their old names too.
-    table = root / "crates/contract/model/src/old_names.rs"
-    renamed = re.findall(r'\("(\w+)", "(\w+)"\)', table.read_text())
     for file in descriptors.file:
         yield from types(file.package, file.message_type, file.enum_type)
         for service in file.service:
             for method in service.method:
                 request = "stream " * method.client_streaming + method.input_type[1:]
                 response = "stream " * method.server_streaming + method.output_type[1:]
-                for name in [method.name, *(old for old, new in renamed if new == method.name)]:
-                    yield f"/{file.package}.{service.name}/{name}({request}) returns ({response})"
+                yield f"/{file.package}.{service.name}/{method.name}({request}) returns ({response})"
 
 
 def types(scope: str, messages: list[DescriptorProto], enums: list[EnumDescriptorProto]) -> Iterator[str]:

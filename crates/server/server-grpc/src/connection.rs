@@ -30,7 +30,6 @@ use crate::common::{
 use crate::errors::{GRPC_STATUS, trailers_only};
 use crate::join::not_invited;
 use crate::key_service::{CallFuture, KeyService, ResponseBody, operation_at};
-use crate::old_paths;
 use keyward_connection::{Connection, PeerIdentity, PeerInfo};
 use keyward_connection::{IdentityLimits, Reservation, Resource};
 
@@ -272,9 +271,6 @@ impl RequestRouter {
             connection.finish.notify_one();
             let why = "the Region's authority was replaced: connect again";
             return Err(KmsError::new(ErrorCode::DependencyTimeoutException, why));
-        }
-        if let Some(current) = old_paths::current_uri(request.uri().path()) {
-            *request.uri_mut() = current;
         }
         let path = request.uri().path();
         let rpc = Rpc::at(path);

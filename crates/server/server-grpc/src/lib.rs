@@ -40,7 +40,6 @@ mod hsm;
 mod join;
 mod key_service;
 mod link;
-mod old_paths;
 mod operator;
 mod parameters;
 mod peer;
