@@ -25,7 +25,6 @@ pub struct Drill {
     #[serde(default)]
     pub about: String,
     /// How long the loads make calls.
-    #[serde(alias = "lasts")]
     pub duration: SpannedString,
     /// Ends the loads this long after the last step, if that is before `duration` is over.
     pub after_last_step: Option<SpannedString>,
@@ -56,9 +55,6 @@ pub struct Drill {
     /// The promises that must hold.
     #[serde(default)]
     pub promise: Vec<PromiseDefinition>,
-    /// Whether the file has the keys of a version before 0.1.0.
-    #[serde(skip)]
-    pub is_old: bool,
 }
 
 /// The Regions that a drill starts.
@@ -207,7 +203,6 @@ pub struct LoadDefinition {
     /// its own.
     pub retries: Option<Spanned<u32>>,
     /// A program with its arguments. It prints a line of JSON for each of its operations.
-    #[serde(alias = "command")]
     pub program: Option<Spanned<Vec<String>>>,
     /// Runs the program again and again instead. Each run is an operation, judged by its exit status.
     #[serde(default)]
@@ -278,7 +273,6 @@ pub struct StepDefinition {
     /// A `keyward` command, without the word `keyward`.
     pub run: Option<SpannedString>,
     /// The name of a custom command of the deployment.
-    #[serde(alias = "do")]
     pub command: Option<SpannedString>,
     /// A metric that must be above zero, summed over the Region's nodes.
     pub metric: Option<SpannedString>,
@@ -301,19 +295,14 @@ pub struct StepDefinition {
     /// How long the step is retried until it succeeds. By default it is not retried.
     pub within: Option<SpannedString>,
     /// The command must fail with this AWS error.
-    #[serde(alias = "refused_with")]
     pub expect_error: Option<SpannedString>,
     /// The command must fail, and its error output must contain this text.
-    #[serde(alias = "fails_with")]
     pub expect_stderr: Option<SpannedString>,
     /// The output of the command must contain this text.
-    #[serde(alias = "shows")]
     pub expect_stdout: Option<SpannedString>,
     /// The file to which the output of the command is written.
-    #[serde(alias = "save")]
     pub save_stdout: Option<SpannedString>,
     /// Two files that must be equal after the command.
-    #[serde(alias = "same")]
     pub expect_same_files: Option<Spanned<Vec<String>>>,
 }
 
@@ -350,19 +339,16 @@ pub struct PromiseDefinition {
     /// Only this error counts for `errors_per_million`.
     pub error: Option<String>,
     /// Calls fail with these errors only.
-    #[serde(alias = "errors_only")]
     pub allowed_errors: Option<Vec<String>>,
     /// The longest time without a successful call.
     pub outage_max: Option<SpannedString>,
     /// The 99th percentile of the latency of successful calls.
     pub p99_max: Option<SpannedString>,
     /// Every call fails with this error.
-    #[serde(alias = "refused_with")]
     pub all_fail_with: Option<String>,
     /// How long after the step `after` the last successful call can begin.
     pub last_success_max: Option<SpannedString>,
     /// At least this many calls succeed per second.
-    #[serde(alias = "per_second_min")]
     pub goodput_min: Option<f64>,
     /// No window contains more admitted calls than this quota allows.
     pub quota: Option<QuotaDefinition>,
@@ -420,12 +406,11 @@ impl Drill {
     pub fn parse(file: &str, text: &str) -> Result<Self, Diagnostics> {
         let all =
             |diagnostics| Diagnostics { file: file.to_owned(), text: text.to_owned(), diagnostics };
-        let mut drill: Self = toml::from_str(text).map_err(|error| {
+        let drill: Self = toml::from_str(text).map_err(|error| {
             let span = error.span().unwrap_or(0..0);
             let help = keyward_input::suspect(text, Some(span.start));
             all(vec![Diagnostic { span, message: error.message().to_owned(), help }])
         })?;
-        super::old_names::update_drill(&mut drill, text);
         let diagnostics = check(&drill);
         if diagnostics.is_empty() { Ok(drill) } else { Err(all(diagnostics)) }
     }

@@ -36,7 +36,6 @@ mod key_store;
 mod limits;
 mod load_end;
 mod load_generator;
-mod old_names;
 mod page;
 mod program;
 mod provision;
@@ -273,7 +272,6 @@ async fn run(
     let drill = &drill.with_duration(history.duration);
     let mut verdicts = verdict::check_all(drill, &history, &names);
     verdicts.extend(upgrade.iter().flat_map(|upgrade| upgrade.verdicts(&history)));
-    old_names::name_invariants(drill, &mut verdicts);
     let date = keyward_terminal::output::date(Some(&prost_types::Timestamp {
         seconds: RealEnv.wall_now_ms() / 1000,
         nanos: 0,

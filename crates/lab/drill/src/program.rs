@@ -189,9 +189,7 @@ fn parse_line(source: usize, line: &str, now_us: u64) -> CallRecord {
     let truncate = |text: String| text.chars().take(TEXT_MAX).collect::<String>();
     match serde_json::from_str::<OperationLine>(line) {
         Ok(line) => {
-            let (operation, mut outcome) = (truncate(line.operation), truncate(line.ended));
-            super::old_names::update_outcome(&mut outcome);
-            record(source, operation, now_us, line.took_us, outcome)
+            record(source, truncate(line.operation), now_us, line.took_us, truncate(line.ended))
         }
         Err(error) => {
             let outcome = truncate(format!("invalid line: {error}"));

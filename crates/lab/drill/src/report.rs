@@ -12,7 +12,6 @@ use super::definition::Drill;
 use super::history::{DrillHistory, SourceKind, StepRecord, sha256_hex};
 use super::invariants::{ChangeResult, change_results};
 use super::limits::longest_outage;
-use super::old_names::{history_csv, invariant_class};
 use super::page::page;
 use super::sign::ReportSigner;
 use super::upgrade::UpgradeReport;
@@ -195,7 +194,7 @@ impl DrillReport {
             upgrade,
             took: drill.load_duration(),
             drill_sha256: sha256_hex(&header.text),
-            history_sha256: sha256_hex(&history_csv(drill, history)),
+            history_sha256: sha256_hex(&history.csv()),
             commands: header.commands,
         }
     }
@@ -224,9 +223,9 @@ impl DrillReport {
             std::fs::write(&path, text)
                 .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))
         };
-        write(HISTORY, &history_csv(drill, history))?;
+        write(HISTORY, &history.csv())?;
         write(PAGE, &page(self, drill, history))?;
-        write(JUNIT, &self.junit(invariant_class(drill)))?;
+        write(JUNIT, &self.junit())?;
         let json = serde_json::to_value(self).map_err(|e| Failure::new(e.to_string()))?;
         let signed = signer.sign(&json)?;
         let text =
@@ -235,9 +234,9 @@ impl DrillReport {
     }
 
     /// Returns the verdicts as JUnit XML.
-    fn junit(&self, invariant_class: &str) -> String {
+    fn junit(&self) -> String {
         let cases = self.verdicts.iter().map(|verdict| junit::Case {
-            class: verdict.subject.as_deref().unwrap_or(invariant_class),
+            class: verdict.subject.as_deref().unwrap_or("invariants"),
             name: &verdict.name,
             outcome: if verdict.held { junit::Outcome::Passed } else { junit::Outcome::Failed },
             text: format!("{}; measured: {}", verdict.promised, verdict.measured),
