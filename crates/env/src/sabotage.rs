@@ -322,34 +322,11 @@ bugs! {
     UnboundedStoreCalls "unbounded-store-calls"
 }
 
-/// The names that bugs had before version 0.1.0.
-const OLD_NAMES: &[(&str, Bug)] = &[
-    ("lease-from-answer", Bug::LeaseFromResponse),
-    ("no-second-look", Bug::NoLeaseRecheck),
-    ("removal-on-trust", Bug::UncommittedRemovalCounts),
-    ("self-lease-in-hand-over", Bug::SelfLeaseDuringTransfer),
-    ("spare-after-hand-over", Bug::NoWaitAfterTransfer),
-    ("hand-over-like-election", Bug::TransferLikeElection),
-    ("spare-the-followed", Bug::NoWaitForFollowedLeader),
-    ("unproved-disk-counts", Bug::UnverifiedDiskCounts),
-    ("audit-after-answer", Bug::AuditAfterResponse),
-    ("stream-mixes-answers", Bug::StreamMixesResponses),
-    ("gone-not-told", Bug::DeletionNotReported),
-    ("refusal-not-told", Bug::DeclinedOfferNotReported),
-    ("follower-answers-pulls", Bug::FollowerServesPulls),
-    ("taken-too-early", Bug::EarlyAcknowledgement),
-    ("losers-material-dropped", Bug::SupersededMaterialDropped),
-    ("rotation-without-the-lost", Bug::RotationIgnoresUnreachable),
-    ("any-word-lets-in", Bug::AnyUpdateEnablesPrincipal),
-    ("shut-out-not-told", Bug::DisabledPrincipalNotReported),
-];
-
 impl Bug {
-    /// Returns the bug that has or had that name.
+    /// Returns the bug that has that name.
     #[must_use]
     pub fn by_name(name: &str) -> Option<Self> {
-        let renamed = || OLD_NAMES.iter().find(|(old, _)| *old == name).map(|(_, bug)| *bug);
-        Self::ALL.iter().copied().find(|bug| bug.name() == name).or_else(renamed)
+        Self::ALL.iter().copied().find(|bug| bug.name() == name)
     }
 }
 
@@ -421,7 +398,6 @@ mod tests {
             assert_eq!(Bug::by_name(bug.name()), Some(*bug));
             assert!(bug.what().ends_with('.'));
         }
-        assert_eq!(Bug::by_name("lease-from-answer"), Some(Bug::LeaseFromResponse));
         assert_eq!(Bug::by_name("none"), None);
     }
 
