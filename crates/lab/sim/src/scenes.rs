@@ -305,10 +305,6 @@ impl Scene {
     /// Returns the scene with this name.
     #[must_use]
     pub fn by_name(name: &str) -> Option<Self> {
-        // The name that this scene had before version 0.1.0.
-        if name == "deaf-holder" {
-            return Some(Self::UnreachableHolder);
-        }
         Self::ALL.into_iter().find(|scene| scene.name() == name)
     }
 

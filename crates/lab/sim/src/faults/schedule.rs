@@ -52,13 +52,6 @@ const NAMED: [(&str, FaultKind); 11] = [
     ("network", FaultKind::Network),
 ];
 
-/// The names that kinds had before version 0.1.0.
-const OLD_NAMES: [(&str, FaultKind); 3] = [
-    ("hand-overs", FaultKind::Transfers),
-    ("lies", FaultKind::StaleDisks),
-    ("weather", FaultKind::Network),
-];
-
 impl fmt::Display for FaultKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match NAMED.iter().find(|(_, kind)| kind == self) {
@@ -79,8 +72,7 @@ impl FromStr for ExcludedFaults {
     type Err = String;
 
     fn from_str(text: &str) -> Result<Self, String> {
-        let one = |part: &str| match NAMED.iter().chain(&OLD_NAMES).find(|(name, _)| *name == part)
-        {
+        let one = |part: &str| match NAMED.iter().find(|(name, _)| *name == part) {
             Some((_, kind)) => Ok(*kind),
             None => part.parse().map(FaultKind::Numbered).map_err(|_| {
                 let names = NAMED.map(|(name, _)| name).join(", ");
@@ -153,8 +145,6 @@ mod tests {
             "audit,clocks,disks,transfers,stale-disks,links,members,roots,stops,streams,network,17";
         let excluded: ExcludedFaults = text.parse().unwrap();
         assert_eq!(excluded.to_string(), text);
-        let old: ExcludedFaults = "hand-overs,lies,weather".parse().unwrap();
-        assert_eq!(old.to_string(), "transfers,stale-disks,network");
         let wrong = "clocks,moon".parse::<ExcludedFaults>().unwrap_err();
         assert!(wrong.contains("'moon'") && wrong.contains("network"), "{wrong}");
         assert!("".parse::<ExcludedFaults>().is_err() && "-1".parse::<ExcludedFaults>().is_err());
