@@ -41,7 +41,7 @@ def seconds_to_start(site: Any, binary: str, key: str) -> float:
     with processes.Process([binary, "server", "--config", config], site.node / "start.log") as node:
         node.wait_ready(address)
         seconds = time.monotonic() - began
-        site(f"key describe {key}")
+        site(f"key show {key}")
     return seconds
 
 

@@ -88,7 +88,7 @@ class Site(Person):
         return key
 
     def material(self, key):
-        return self(f"key describe {key}")["CurrentKeyMaterialId"]
+        return self(f"key show {key}")["CurrentKeyMaterialId"]
 
     def conflicts(self):
         return {(one["Subject"], one["Kind"]) for one in self("region history")["Conflicts"]}

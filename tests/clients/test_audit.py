@@ -81,7 +81,7 @@ class Region:
 
     def use(self, node, calls=1):
         for _ in range(calls):
-            wait_until(lambda: self.run(f"key describe {self.key}", status=None, node=node).returncode == 0)
+            wait_until(lambda: self.run(f"key show {self.key}", status=None, node=node).returncode == 0)
 
     def config(self, node):
         return self.regions.data / REGION / f"node-{node}" / "keyward.toml"
@@ -129,7 +129,7 @@ def region(binary):
 def test_query_merges_all_nodes(region):
     key = json.loads(region.run("key create").stdout)["KeyId"]
     for node in [2, 1, 3, 2]:
-        region.run(f"key describe {key}", node=node)
+        region.run(f"key show {key}", node=node)
     wanted = f"--key-id {key} --event DescribeKey"
     records = region.query(wanted)
     assert [position(record)[0] for record in records] == [2, 1, 3, 2]

@@ -23,7 +23,7 @@ def test_each_way_to_name_a_key_or_a_principal_is_found(binary, compress):
         session = dev.aws("sts", user(f"role assume {role}"))
         for call in [
             lambda: dev("key encrypt alias/a"),
-            lambda: dev.fails(f"key describe {absent}"),
+            lambda: dev.fails(f"key show {absent}"),
             lambda: dev.fails(f"alias create alias/b {absent}"),
             session.get_caller_identity,
         ]:

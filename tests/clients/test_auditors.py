@@ -39,7 +39,7 @@ def test_an_auditor_reads_only_the_events_of_its_account(dev, operator, auditor,
     private = outsider("key create")["Arn"]
     for node in operator.env["KEYWARD_ENDPOINTS"].split(","):
         outsider(f"key encrypt {shared} --endpoint {node}")
-    outsider.fails(f"key describe {shared}")
+    outsider.fails(f"key show {shared}")
     operator.fails(f"user create {outsider.name} --account {OTHER_ACCOUNT}")
     operator(f"key access {private}")
 

@@ -14,7 +14,7 @@ from test_access_commands import IAM, column, key_policy, policy, statement
 
 
 def state(person, key):
-    return person(f"key describe {key}")["KeyState"]
+    return person(f"key show {key}")["KeyState"]
 
 
 @pytest.fixture(scope="module")
@@ -79,7 +79,7 @@ def test_going_back_keeps_later_material_and_revocations(lost):
         assert state(app, lost.disabled) == state(app, lost.opened) == "Disabled"
         assert "user/untagged" in str(report["EntitiesChangedLater"])
         assert "Everybody" not in app.run(f"key policy show {lost.opened}").stdout
-        assert app("key describe alias/main")["KeyId"] == lost.rotated
+        assert app("key show alias/main")["KeyId"] == lost.rotated
         assert app(f"grant list {lost.rotated}")["Grants"] == []
         assert not any(decrypts(app.person(name), lost.new[0]) for name in ["dismissed", "denied", "late"])
         assert decrypts(app.person("promoted"), lost.new[0])

@@ -70,7 +70,7 @@ def keys_in(job, *options):
     """Returns the number of keys in the newest state of the store."""
     (job.directory / "newest").unlink(missing_ok=True)
     job("fetch", "--snapshot", "newest", *options)
-    return json.loads(job.call("snapshot", "inspect", "newest").stdout)["Keys"]
+    return json.loads(job.call("snapshot", "show", "newest").stdout)["Keys"]
 
 
 def test_keyward_s3_in_another_region(s3_regions, job):

@@ -158,7 +158,7 @@ def test_nothing_gives_a_backup_identity_more(regions, job):
     statement = {"Effect": "Allow", "Principal": "*", "Action": "kms:*", "Resource": "*"}
     policy.write_text(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
     key = json.loads(regions.keyward("key", "create", "--policy", policy, "--output", "json"))["Arn"]
-    denied = job.call("key", "describe", key)
+    denied = job.call("key", "show", key)
     assert denied.returncode == 3 and "is a backup identity" in denied.stdout + denied.stderr
 
 

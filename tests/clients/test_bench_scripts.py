@@ -51,7 +51,7 @@ def test_a_replay_changes_no_key_and_a_throttled_load_does_not_fit(dev, tmp_path
     assert (report["Scheduled"], report["LoadFits"], report["LimiterHeld"]) == (40, False, True)
     dev("quota delete --each-principal --covers DescribeKey")
     keys = [one["KeyId"] for one in dev("key list")["Keys"]]
-    assert [one for one in keys if dev(f"key describe {one}")["KeyState"] != "PendingDeletion"] == [key]
+    assert [one for one in keys if dev(f"key show {one}")["KeyState"] != "PendingDeletion"] == [key]
 
     (tmp_path / "query.jsonl").write_text(dev.run("audit query --limit 10000 --output json").stdout)
     trails = [tmp_path / "query.jsonl", next(dev.regions.data.rglob("audit.ring")).parent]

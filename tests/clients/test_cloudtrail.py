@@ -97,7 +97,7 @@ def make_calls(dev):
         PolicyArns=[{"arn": made.policy["Arn"]}],
     )
     dev.aws("kms", made.session["Credentials"]).list_resource_tags(KeyId=arn)
-    dev(f"key describe {arn}")
+    dev(f"key show {arn}")
     made.dev_id = iam.get_user()["User"]["UserId"]
     kms.schedule_key_deletion(KeyId=arn, PendingWindowInDays=7)
     return made

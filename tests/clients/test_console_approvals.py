@@ -67,7 +67,7 @@ def test_the_requester_goes_on_with_the_approved_waiting_period(dev, second, key
         form = own.get(own.get(f"/approvals/{approval}").one("a", "Go on with the deletion")["href"])
         assert form.one("#asked").text == "Your request for 7 days: Approved"
         own.press(form, "Schedule deletion", {"name": key})
-    assert dev("key describe", key)["KeyState"] == "PendingDeletion"
+    assert dev("key show", key)["KeyState"] == "PendingDeletion"
 
 
 def test_the_requester_learns_of_a_denial(dev, second, key):
@@ -103,7 +103,7 @@ def test_a_deletion_shows_its_users_and_is_approved_once(dev, second, web, key):
     assert "already approved" in web.press(page, "Approve", status=409).text
     assert {"Decision": "Approved by user/second"}.items() <= web.get("/approvals").rows[-1].items()
     dev(deletion)
-    assert dev("key describe", key)["KeyState"] == "PendingDeletion"
+    assert dev("key show", key)["KeyState"] == "PendingDeletion"
     assert "changed nothing" in web.press(page, "Deny", status=404).text
     assert web.get(path, status=404).title == "This request is not open"
 

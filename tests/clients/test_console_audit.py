@@ -99,7 +99,7 @@ def test_pages_have_each_record_of_all_nodes_once_while_new_ones_arrive(region, 
 def test_each_filter_selects_records_as_its_command_does(dev, web):
     key, ada = dev("key create --alias alias/filtered")["KeyId"], dev.new_user()
     dev("key encrypt", key)
-    ada.fails("key describe", key)
+    ada.fails("key show", key)
     dev("key disable", key)
     dev.fails("key encrypt", key)
     disabled = dev.records("DisableKey", key)[0]["eventTime"]
@@ -122,7 +122,7 @@ def test_each_filter_selects_records_as_its_command_does(dev, web):
 
 def test_reads_are_hidden_until_they_are_wanted(dev, web):
     key = dev("key create")["KeyId"]
-    dev("key describe", key)
+    dev("key show", key)
     assert [row["Operation"] for row in rows(web, key=key)] == ["CreateKey"]
     shown = web.get("/audit", key=key).one("a", "Show them")["href"]
     assert "DescribeKey" in [row["Operation"] for row in rows(web, path=shown)]
@@ -134,7 +134,7 @@ def test_reads_are_hidden_until_they_are_wanted(dev, web):
 
 def test_a_row_opens_its_request_and_its_whole_record(dev, web):
     key = dev("key create --description", MARKUP + "\u202e")["KeyId"]
-    dev.fails("key describe", MARKUP)
+    dev.fails("key show", MARKUP)
     [record] = dev.records("CreateKey", key)
     [row] = [row for response in search(web, key=key) for row in response.all("tbody tr")]
     assert row.one("a.operation")["href"] == f"/audit/requests/{record['requestID']}"

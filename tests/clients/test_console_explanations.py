@@ -237,7 +237,7 @@ def test_an_identity_shows_its_policies_and_keys_but_no_secret(web, dev, ada, ke
     dev("policy put own group/shop -", stdin=policy(statement("kms:Verify")))
     secret = dev("access-key create", ada.arn)["SecretAccessKey"]
     ada.run(ENCRYPT, key)
-    ada.fails("key describe", key)
+    ada.fails("key show", key)
     page = web.get(f"/identities/{segment(ada.arn)}")
     assert [(row["Calls"], row["Denied"]) for row in page.rows if {"Key", "Calls"} <= row.keys()] == [("2", "1")]
     assert [row["Applies"] for row in page.rows if "Policy" in row] == ["Directly", "Through the group shop"]

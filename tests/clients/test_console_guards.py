@@ -69,7 +69,7 @@ def path_of(address):
 
 
 def state(dev, key_id):
-    return dev(f"key describe {key_id}")["KeyState"]
+    return dev(f"key show {key_id}")["KeyState"]
 
 
 def disable(client, key_id, token=True, **headers):

@@ -16,7 +16,7 @@ from test_access_commands import Person
 expect.set_options(timeout=TIMEOUT_SECONDS * 1000 / 4)
 # The words that begin a command which changes nothing.
 READS = re.compile(
-    r"(key (search|access|describe|list|tags|rotations|who-can|last-usage|replication|policy show|deletion status)"
+    r"(key (search|access|list|tags|rotations|who-can|last-usage|replication|policy show|deletion status)"
     r"|audit (query|verify)|explain|diagnose|usage|policy (simulate|lint|show|preview)|principal search|quota usage"
     r"|\S+ (list|show|status)|quota budget list)\b"
 )

@@ -49,7 +49,7 @@ def key(dev, alias):
 
 
 def state(dev, key):
-    return dev("key describe", key)["KeyState"]
+    return dev("key show", key)["KeyState"]
 
 
 def names(page):
@@ -106,7 +106,7 @@ def test_a_new_key_has_all_that_the_form_says(dev, web, alias):
     fields = {"alias": alias, "description": MARKUP, "tags": "a=1\r\n\r\n b = x=y", "multi-region": "on"}
     page = web.press(web.get("/keys/new"), "Create key", fields | {"rotate": "on", "days": "120"})
     assert (page.title, facts(page)["Description"]) == (alias, MARKUP)
-    key = dev("key describe", alias)
+    key = dev("key show", alias)
     assert (key["Description"], key["MultiRegion"]) == (MARKUP, True)
     assert {tag["TagKey"]: tag["TagValue"] for tag in dev("key tags", key["KeyId"])["Tags"]} == {"a": "1", "b": "x=y"}
     assert dev("key rotations", key["KeyId"])["RotationPeriodInDays"] == 120
@@ -122,7 +122,7 @@ def test_every_offered_type_can_be_created(dev, web):
     # Large RSA keys take seconds.
     for one in [one for one in types if not one.endswith(("RSA_3072", "RSA_4096"))]:
         page = web.press(form, "Create key", {"type": one})
-        key = dev("key describe", page.title)
+        key = dev("key show", page.title)
         assert f"{key['KeyUsage']}/{key['KeySpec']}" == one
         assert not page.all(".notice.bad"), page.text
 
@@ -152,7 +152,7 @@ def test_changes(dev, web, key):
     assert not page.all("button", "Rotate now")
     page = web.press(web.press(page, "Enable"), "Rotate now")
     assert [row["State"] for row in page.rows] == ["Only decrypts", "Current"]
-    assert page.rows[1]["Material id"] == dev("key describe", key)["CurrentKeyMaterialId"]
+    assert page.rows[1]["Material id"] == dev("key show", key)["CurrentKeyMaterialId"]
 
     page = web.press(page, "Rotate automatically", {"days": "9"}, status=400)
     page = web.press(page, "Rotate automatically", {"days": "90"})
@@ -313,4 +313,4 @@ class TestTwoPersonRule:
         assert "created, but without its alias" in page.one(".notice.warning").text
         approve(page)
         assert web.press(page, "Add alias").title == alias
-        assert dev("key describe", alias)["KeyId"] == page.title
+        assert dev("key show", alias)["KeyId"] == page.title

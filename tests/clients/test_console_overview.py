@@ -46,7 +46,7 @@ def stranger(dev, kms):
     for _ in range(CALLS):
         kms.encrypt(KeyId="alias/busy", Plaintext=b"text")
     stranger = dev.new_user()
-    stranger.fails("key describe alias/busy")
+    stranger.fails("key show alias/busy")
     return stranger
 
 

@@ -121,7 +121,7 @@ def test_gaps_reach_to_a_removal_and_stay_in_place_when_the_clock_is_advanced(bi
         # Node 3 records a call that no head covers.
         region.use(3)
         region.regions.fault("isolate", f"{REGION}/3")
-        wait_until(lambda: region.run(f"key describe {region.key} --timeout 1", status=None, node=3).returncode)
+        wait_until(lambda: region.run(f"key show {region.key} --timeout 1", status=None, node=3).returncode)
         region.use(1)
         region.regions.advance_clock(days=2)
         before_removal = now()

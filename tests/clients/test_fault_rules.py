@@ -55,7 +55,7 @@ def test_a_rule_selects_its_calls_on_every_node_and_is_shown(k, key, boto_kms):
     k(f"fault add --reset --principal arn:aws:iam::{ACCOUNT}:user/other")
     rule = json.loads(k(f"fault add --error DisabledException --operation DescribeKey --key-id {key}"))["Id"]
     assert all(is_injected(once(node).describe_key, KeyId=key) for node in [1, 2, 3])
-    assert f"{key} is disabled." in k(f"key describe {key}", status=3)
+    assert f"{key} is disabled." in k(f"key show {key}", status=3)
     assert not is_injected(once().describe_key, KeyId=other)
     assert not is_injected(once().encrypt, KeyId=key, Plaintext=b"x")
     assert rule in k("fault list") and rule in k("diagnose", status=1)

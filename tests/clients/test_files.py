@@ -135,7 +135,7 @@ def test_the_order_of_blocks_does_not_matter(k):
     for blocks, authorities in [(key + ca + cert, other + ca), (cert + ca + key, ca + other)]:
         both = k.file(blocks.encode())
         k(f"key list --cert {both} --key {both} --ca", authorities.encode())
-        k("snapshot inspect backup --ca", authorities.encode())
+        k("snapshot show backup --ca", authorities.encode())
     assert "several certificates" in k("key list --cert", (cert + k.pem("OPERATOR_CERT")).encode(), status=FAILED)
 
 
@@ -261,7 +261,7 @@ def test_a_narrow_ciphertext_in_a_letter(k):
 
 
 def test_errors_about_binary_files_name_the_file(k):
-    for words in ["snapshot inspect", "file decrypt -o out", "file inspect"]:
+    for words in ["snapshot show", "file decrypt -o out", "file show"]:
         for path in [k.file(b""), k.file(b"something else"), k.directory]:
             assert f"{path}: " in k(words, path, status=FAILED)
     key = rsa.generate_private_key(65537, 2048)

@@ -57,7 +57,7 @@ def test_a_key_that_returns_from_another_region_is_closed_until_it_gets_a_policy
     for _ in range(2):
         here.restore("backup.snapshot")
         here.wait_for_links()
-        wait_until(lambda: here(f"key describe {key}")["KeyState"] == "Disabled")
+        wait_until(lambda: here(f"key show {key}")["KeyState"] == "Disabled")
         assert "AccessDenied" in here.fails(f"key enable {key}")
         assert [arn.rsplit("/")[-1] for arn in here("region history")["ClosedKeys"]] == [key]
         assert "1 closed keys" in here.fails("region history --check", status=1)

@@ -327,7 +327,7 @@ def test_old_calls_and_a_node_that_is_down(regions, dev, operator, key):
     assert "retention" in operator.run(f"key access {key} --since 2001-01-01").stderr
     start = f"{regions.time_in(days=-1):%Y-%m-%d}"
     regions.advance_clock(days=91)
-    operator(f"key describe {key}")
+    operator(f"key show {key}")
     assert user.arn in access(operator, key, "--show unused")
     assert list(access(operator, key, f"--show used --since {start}")) == [user.arn]
 

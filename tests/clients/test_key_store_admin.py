@@ -139,7 +139,7 @@ def test_a_registration_is_checked_changed_and_removed(dev, kms, token):
     assert connect(kms, store)["ConnectionState"] == "FAILED"
     assert "renamed" in wait_until(lambda: listed(dev, cluster)[1]["Troubles"])[0]["Detail"]
     assert "renamed" in dev.run("hsm list").stdout.split("Finding")[1]
-    assert str(token.module) not in dev.run(f"key-store describe {store}").stdout
+    assert str(token.module) not in dev.run(f"key-store show {store}").stdout
     kms.disconnect_custom_key_store(CustomKeyStoreId=store)
     kms.delete_custom_key_store(CustomKeyStoreId=store)
     dev(f"hsm remove {cluster}")

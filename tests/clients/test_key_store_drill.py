@@ -27,7 +27,7 @@ rate = 5
 
 [[step]]
 at = "14s"
-run = "key-store describe {vault}"
+run = "key-store show {vault}"
 expect_stdout = "vault"
 within = "30s"
 

@@ -146,7 +146,7 @@ def test_a_rotation_changes_the_key_id_and_hosts_agree_on_it(site):
     # Encrypt notices the rotation before Status is asked.
     new = first.encrypt(SEED)
     assert new["key_id"] == first.key_id() == second.key_id(other_than=old[1]["key_id"])
-    assert material(new["key_id"]) == [key, site("key", "describe", key)["CurrentKeyMaterialId"]]
+    assert material(new["key_id"]) == [key, site("key", "show", key)["CurrentKeyMaterialId"]]
     assert [plugin.decrypt(stored) for plugin in [first, second] for stored in [*old, new]] == [SEED] * 6
 
 

@@ -148,7 +148,7 @@ def test_secrets_are_readable_while_any_one_node_is_killed(regions, cluster, key
 
     def serves(endpoint):
         with contextlib.suppress(AssertionError):
-            return regions.keyward("key", "describe", key, "--endpoint", endpoint)
+            return regions.keyward("key", "show", key, "--endpoint", endpoint)
 
     for node, endpoint in enumerate(endpoints, 1):
         regions.fault("down", f"{REGION}/{node}")

@@ -93,7 +93,7 @@ def test_the_steps_from_aws(regions, tmp_path):
             --query CiphertextBlob --output text | base64 -d > data-key.aws""")
     shell(steps)
     assert shell("base64 data-key.keyward | keyward key decrypt --context tenant=a") == MESSAGE
-    new_key = json.loads(regions.keyward("key", "describe", "alias/moved-orders", "--output", "json"))["KeyId"]
+    new_key = json.loads(regions.keyward("key", "show", "alias/moved-orders", "--output", "json"))["KeyId"]
     assert new_key != key and "from-aws" in regions.keyward("key", "policy", "show", new_key)
 
 

@@ -104,8 +104,8 @@ def test_dates_that_passed_while_the_region_was_off_wait(site, tmp_path, monkeyp
     first = site.material(other)
     site(f"key rotate {other}")
     wait_until(lambda: site.material(other) != first)
-    assert site(f"key describe {scheduled}")["KeyState"] == "PendingDeletion"
-    assert site(f"key describe {imported}")["KeyState"] == "PendingImport"
+    assert site(f"key show {scheduled}")["KeyState"] == "PendingDeletion"
+    assert site(f"key show {imported}")["KeyState"] == "PendingImport"
     assert "KMSInvalidState" in site.fails(f"key encrypt {imported}")
     assert overdue(site) == {imported, scheduled}
     assert site(f"region confirm-deletions {imported} {scheduled}")["Deleted"] == 2

@@ -190,7 +190,7 @@ def test_the_key_alone_verifies_a_snapshot(site, lost):
     assert verified["OpenedWith"] == [f"recovery key {lost.fingerprint}"]
     assert (verified["KeyMaterialsVerified"], verified["DomainKeysOpened"]) == (4, 4)
     inspected = site.nobody(
-        "snapshot inspect whole.snapshot --recovery-key -", stdin=(site.data / "whole.key").read_text()
+        "snapshot show whole.snapshot --recovery-key -", stdin=(site.data / "whole.key").read_text()
     )
     assert (inspected["RecoveryKey"], inspected["Signed"]) == (lost.fingerprint, "by this Region's authority")
 
@@ -204,7 +204,7 @@ def test_the_region_shows_its_key_and_warns_without_one(lost):
     assert "is not the Region's recovery key" in lost.wrong_pin
 
 
-@pytest.mark.parametrize("command", ["inspect", "verify", "restore"])
+@pytest.mark.parametrize("command", ["show", "verify", "restore"])
 def test_a_forged_snapshot_is_rejected(site, forger, command):
     options = site.machine("victim") if command == "restore" else ""
     # The forger's CA file does not overrule the pin.

@@ -33,7 +33,7 @@ def new_key(admin):
 
 
 def current_material(admin, key):
-    return admin(f"key describe {key}")["CurrentKeyMaterialId"]
+    return admin(f"key show {key}")["CurrentKeyMaterialId"]
 
 
 def files(directory):
@@ -95,7 +95,7 @@ def test_later_keys_are_merged_with_their_newest_state(site, lost, name, source)
         assert all(decrypts(admin, one) for one in lost.ciphertexts)
         assert encrypt(admin, "alias/created")["KeyId"].endswith(lost.created)
         assert current_material(admin, lost.rotated) == lost.material
-        assert admin(f"key describe {lost.disabled}")["KeyState"] == "Disabled"
+        assert admin(f"key show {lost.disabled}")["KeyState"] == "Disabled"
         assert column(admin(f"grant list {lost.private}")["Grants"], "GrantId") == [lost.grant]
         assert decrypts(operator.person("grantee"), lost.ciphertexts[-1])
         for restricted in ["denied", "deleted"]:
@@ -175,7 +175,7 @@ def test_keys_that_the_store_shows_as_disabled_or_rotated_come_back_disabled(sit
     assert sorted(restored["KeysKeptDisabled"]) == sorted([lost.disabled, lost.rotated])
     with site.running("informed") as operator:
         admin = operator.person("admin")
-        states = [admin(f"key describe {key}")["KeyState"] for key in [lost.disabled, lost.rotated, lost.tagged]]
+        states = [admin(f"key show {key}")["KeyState"] for key in [lost.disabled, lost.rotated, lost.tagged]]
     assert states == ["Disabled", "Disabled", "Enabled"]
 
 

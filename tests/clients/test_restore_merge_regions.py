@@ -56,7 +56,7 @@ def test_keys_that_came_back_closed_get_their_policies_and_regions_agree(regions
     assert sorted(merged["KeysMerged"]) == sorted([imported, erased]) and merged["KeysLost"] == []
     wait_until(lambda: all(decrypts(dev, one) for one in ciphertexts))
     assert "kms:Sign" in dev.run(f"key policy show {primary}").stdout
-    assert dev(f"key describe {erased}")["KeyState"] == "PendingImport"
+    assert dev(f"key show {erased}")["KeyState"] == "PendingImport"
     for home, other, key in [(dev, peer, primary), (peer, dev, replica)]:
         before = current_material(home, key)
         home(f"key rotate {key}")

@@ -8,7 +8,7 @@ from test_access_commands import Person
 
 
 def is_gone(dev, key):
-    return "NotFound" in dev.run(f"key describe {key}", status=None).stderr
+    return "NotFound" in dev.run(f"key show {key}", status=None).stderr
 
 
 def delete(dev, regions):
@@ -46,7 +46,7 @@ def test_a_restore_cancels_scheduled_deletions(binary, later):
 
         # A source that shows the key enabled again is the newest word on it.
         state, cancelled = ("Enabled", []) if later == "enabled" else ("Disabled", [key])
-        assert dev(f"key describe {key}")["KeyState"] == state
+        assert dev(f"key show {key}")["KeyState"] == state
         dev(f"key enable {key}")
         assert dev.run("key decrypt", stdin=ciphertext).stdout == "secret"
         assert (restored["KeyDeletionsCancelled"], restored["DeletionScheduledLater"]) == (cancelled, [])

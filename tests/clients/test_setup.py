@@ -144,7 +144,7 @@ def test_a_replacement_gets_the_root_and_the_settings_that_the_members_have_toda
         assert tomllib.loads(fleet.config(SECOND).read_text())["audit"]["keep_days"] == 400
     assert decrypts()
 
-    (fleet.region / "region.toml").write_text(fleet.operator("setup describe")["Description"])
+    (fleet.region / "region.toml").write_text(fleet.operator("setup show")["Description"])
     assert fleet.run("setup kits region").stderr == ""
     assert not any(fleet(fleet.installation(host))["RestartNeeded"] for host in HOSTS)
 
@@ -174,8 +174,8 @@ def test_a_region_that_was_set_up_by_hand_prints_its_description_and_takes_kits(
     fleet.env |= {"KEYWARD_ENDPOINTS": address, "KEYWARD_CA": str(config.parent / "ca.pem")}
     fleet.env |= {"KEYWARD_OPERATOR_CERT": "operator.pem", "KEYWARD_OPERATOR_KEY": "operator.key"}
     fleet(f"backup run --to {fleet.store}")
-    fleet("setup describe --out region")
-    assert "exists" in fleet.fails("setup describe --out region")
+    fleet("setup show --out region")
+    assert "exists" in fleet.fails("setup show --out region")
     described = tomllib.loads((fleet.region / "region.toml").read_text())
     assert (described["nodes"], described["backup"]) == ([FIRST], {"store": str(fleet.store)})
     assert invited(fleet("setup kits region")) == []

@@ -58,7 +58,7 @@ def test_an_unnamed_principal_does_not_hide_its_namesake_of_another_region(regio
 
 def test_no_replica_in_an_unnamed_account_arrives_through_a_third_region(regions):
     def describe(region, key):
-        return attempt(regions, region, "key", "describe", key)
+        return attempt(regions, region, "key", "show", key)
 
     def new_key(primary, *replicas):
         """Returns once the third Region knows all replicas."""

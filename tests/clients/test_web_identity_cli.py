@@ -156,7 +156,7 @@ def test_output_and_errors_equal_those_over_grpc(job):
     job.run("grant", "create", key, ROLE, "Decrypt", "--context", "a=b")
     statuses = set()
     for command in (
-        ["key", "describe", key],
+        ["key", "show", key],
         ["key", "tags", key],
         ["key", "rotations", key],
         ["key", "policy", "show", key],
@@ -166,7 +166,7 @@ def test_output_and_errors_equal_those_over_grpc(job):
         ["role", "show", "job"],
         ["oidc-provider", "list"],
         ["policy", "simulate", "role/job", "decrypt", "--key-id", key],
-        ["key", "describe", "alias/none"],
+        ["key", "show", "alias/none"],
         ["role", "show", "none"],
         ["key", "decrypt"],
     ):

@@ -190,7 +190,7 @@ def pages(world, person):
 
 def test_a_narrow_link_lists_only_the_keys_that_it_names(world):
     narrow, local = world.viewers["narrow"], world.local.split("/")[1]
-    wait_until(lambda: not world.people["narrow"].works(f"key describe {local}"))
+    wait_until(lambda: not world.people["narrow"].works(f"key show {local}"))
     lists = [("kms", it, kms_request(it, {})) for it in ["ListKeys", "ListAliases"]]
     for call in [*lists, ("keyward", "SearchKeys", {}), ("keyward", "GetUsage", {})]:
         assert world.replicated in narrow(*call) and local not in narrow(*call), call[1]
@@ -244,12 +244,12 @@ def events(person, name):
 
 def test_a_narrow_link_cannot_tell_the_alias_of_a_local_key_from_a_missing_one(world):
     narrow, names = world.people["narrow"], [world.local_alias, "alias/absent"]
-    for command in ["key describe {}", "key who-can {} Decrypt", "key encrypt {}"]:
+    for command in ["key show {}", "key who-can {} Decrypt", "key encrypt {}"]:
         errors = [narrow.fails(command.format(it)).replace(it, "") for it in names]
         assert len({re.sub(r"[0-9a-f]{8}-[0-9a-f-]{27}\W", "", it) for it in errors}) == 1, errors
         assert world.local.split("/")[1] not in errors[0]
     for key in [world.local, uuid.uuid4()]:
-        assert "names only replicated keys" in narrow.fails(f"key describe {key}")
+        assert "names only replicated keys" in narrow.fails(f"key show {key}")
 
 
 def test_no_call_tells_a_narrow_link_that_a_local_key_exists(world):
@@ -297,7 +297,7 @@ def test_concurrent_changes_on_all_nodes_each_name_what_they_replaced(binary):
         found = events(site, "UpdateKeyDescription")
         replaced = [it["additionalEventData"]["keyward"]["replaced"]["description"] for it in found]
         written = [it["requestParameters"]["description"] for it in found]
-        assert sorted([*replaced, site(f"key describe {key}")["Description"]]) == sorted(["0", *written])
+        assert sorted([*replaced, site(f"key show {key}")["Description"]]) == sorted(["0", *written])
 
 
 def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):

@@ -132,7 +132,6 @@ def generate(binary: pathlib.Path) -> dict[str, str]:
     blocks = [INTRODUCTION, table(["command", "purpose", "subcommands"], rows), "## Common options"]
     for heading, options in top.options.items():
         blocks += [f"{prose(heading)}:" * (heading != "Options"), table(["option", "meaning"], options)]
-    blocks += ["## Earlier names", *list(epilogue(top))[:2]]
     s3_server = read(binary.with_name("keyward-s3"), ("keyward-s3",))
     blocks += ["## keyward-s3", *describe(s3_server, set())]
     return {"commands.md": page("Commands", SOURCE, *blocks), **pages}

@@ -113,7 +113,7 @@ async fn bench_accounts_for_every_call_and_checks_the_quota() {
     let keys: Value = serde_json::from_str(&keys).expect("JSON");
     for key in keys["Keys"].as_array().expect("keys") {
         let id = key["KeyId"].as_str().expect("an id");
-        let shown = region.run_ok(&["key", "describe", id, "--output", "json"]);
+        let shown = region.run_ok(&["key", "show", id, "--output", "json"]);
         assert!(shown.contains("PendingDeletion"), "{shown}");
     }
 }

@@ -88,13 +88,13 @@ async fn a_wall_clock_that_is_a_year_off_deletes_no_key_early() {
         let region_time = status.time.expect("a time").seconds * 1000;
         let error_ms = region_time - real();
         assert!(error_ms.abs() < 60_000, "{offset}: Region time is off by {error_ms} ms");
-        let state = region.run_ok(&["key", "describe", &scheduled]);
+        let state = region.run_ok(&["key", "show", &scheduled]);
         assert!(state.contains("PendingDeletion"), "{offset}: {state}");
         let new_key = create_key(&region.client(&[])).await.expect("a key");
-        let described = region.run_ok(&["--output", "json", "key", "describe", &new_key]);
+        let described = region.run_ok(&["--output", "json", "key", "show", &new_key]);
         let described: serde_json::Value = serde_json::from_str(&described).expect("JSON");
         let year = described["CreationDate"].as_str().expect("a date")[..4].to_owned();
-        let old = region.run_ok(&["--output", "json", "key", "describe", &kept]);
+        let old = region.run_ok(&["--output", "json", "key", "show", &kept]);
         let old: serde_json::Value = serde_json::from_str(&old).expect("JSON");
         assert_eq!(year, old["CreationDate"].as_str().expect("a date")[..4], "{offset}");
         // A node that starts with a wrong clock serves. With a clock in the past it warns.

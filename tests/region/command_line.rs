@@ -49,7 +49,7 @@ async fn files_of_any_size_decrypt_and_damaged_files_are_rejected() {
         region.run_ok(&arguments);
         region.run_ok(&["file", "decrypt", &sealed, "-o", &opened, "--force", "--context", "a=b"]);
         assert!(fs::read(&opened).expect("read") == content, "{bytes} bytes");
-        let shown = region.run_ok(&["file", "inspect", &sealed]);
+        let shown = region.run_ok(&["file", "show", &sealed]);
         assert!(shown.contains(if signed { "0x0578" } else { "0x0478" }), "{shown}");
     }
     let run_err = |arguments: &[&str], word: &str| {
@@ -294,11 +294,11 @@ async fn commands_return_the_documented_exit_status_and_errors() {
         let error: Value = serde_json::from_str(&text).unwrap_or_else(|e| panic!("{e}: {text}"));
         (output.status.code().expect("a status"), error["Error"].clone())
     };
-    let (status, error) = run_err(&["key", "describe", "alias/nobody"]);
+    let (status, error) = run_err(&["key", "show", "alias/nobody"]);
     assert_eq!((status, &error["Code"]), (3, &Value::from("NotFoundException")), "{error}");
     assert!(error["Next"].as_str().is_some_and(|next| next.contains("key list")), "{error}");
     for (arguments, words) in [
-        (&["key", "describe"][..], "required"),
+        (&["key", "show"][..], "required"),
         (&["key", "encrypt", &key, "--context", "a=1", "--context", "a=2"], "'a' twice"),
         (&["key", "list", "--endpoint", "https://localhost:1"], "host:port"),
         (&["key", "list", "--endpoint", "localhost"], "host:port"),
@@ -419,7 +419,7 @@ async fn incomplete_output_is_an_error_and_control_characters_are_escaped() {
     // One principal's text is shown in the terminals of others, so control characters are escaped.
     region.run_ok(&["key", "set-description", &key, "a\u{1b}]0;title\u{7}\u{9b}2Jb"]);
     for format in ["table", "json"] {
-        let shown = region.run_ok(&["key", "describe", &key, "--output", format]);
+        let shown = region.run_ok(&["key", "show", &key, "--output", format]);
         assert!(shown.contains("a\\u001b]0;title\\u0007\\u009b2Jb"), "{shown:?}");
     }
     // Output to a device or a pipe does not replace it by a file. A command that is killed while it

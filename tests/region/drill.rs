@@ -374,7 +374,7 @@ async fn a_drill_on_an_existing_deployment_runs_only_allowed_commands() {
         error.contains("NotFoundException") && error.contains("the drill has changed nothing"),
         "{error}"
     );
-    assert!(deployment.run(&["key", "describe", "alias/rehearsal"]).contains("Enabled"));
+    assert!(deployment.run(&["key", "show", "alias/rehearsal"]).contains("Enabled"));
 
     std::fs::write(&file, deployment.drill()).expect("written");
     let output = run_drill(&file, &report, &[]);

@@ -74,7 +74,7 @@ async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
     let deleted_blob = encrypt(&client, &deleted).await.expect("a ciphertext").ciphertext_blob;
     region.run_ok(&["alias", "create", "alias/deleted", &deleted]);
 
-    // The snapshot is saved under load, as a file and as a stream. `inspect` shows its content and
+    // The snapshot is saved under load, as a file and as a stream. `show` prints its content and
     // who signed it.
     let file = region.dir.path().join("one.snapshot");
     let load = Load::start(vec![region.client(&[1]), region.client(&[2])], &kept, Duration::ZERO);
@@ -92,7 +92,7 @@ async fn a_lost_region_is_restored_without_the_keys_deleted_since_the_backup() {
     assert!(stream.status.success() && stream.stdout.starts_with(b"KEYWARD SNAPSHOT"));
     let second = region.run(&["snapshot", "save", text(&file)]);
     assert!(!second.status.success(), "a backup was overwritten");
-    let inspected = region.run_ok(&["snapshot", "inspect", text(&file)]);
+    let inspected = region.run_ok(&["snapshot", "show", text(&file)]);
     assert!(
         inspected.contains("by this Region's authority") && inspected.contains("(node 3)"),
         "{inspected}"
@@ -235,7 +235,7 @@ async fn a_region_is_saved_and_restored_after_a_node_was_removed() {
     let lost = region.config(1);
     let (verified, output) = keyward(&["snapshot", "verify", text(&file), "--config", text(&lost)]);
     assert!(verified, "{output}");
-    let inspected = region.run(&[&["snapshot", "inspect", text(&file)][..], &with_former].concat());
+    let inspected = region.run(&[&["snapshot", "show", text(&file)][..], &with_former].concat());
     let error = String::from_utf8_lossy(&inspected.stderr);
     assert!(!inspected.status.success() && error.contains("replaced its authority"), "{error}");
     assert!(String::from_utf8_lossy(&inspected.stdout).contains("by another authority"));

@@ -13,16 +13,6 @@ from support import TIMEOUT_SECONDS
 
 TYPES = {str: "string", bool: "boolean", int: "number", float: "number", list: "array", dict: "object"}
 
-# Each pair names one command of the parser, so the tour runs only one of the two.
-TODAY = {
-    "key describe": "key show",
-    "key-store describe": "key-store show",
-    "setup describe": "setup show",
-    "quota get": "quota show",
-    "file inspect": "file show",
-    "snapshot inspect": "snapshot show",
-}
-
 
 def fields(path: str, value: Any) -> Iterator[str]:
     # Whether a duration is known yet depends on timing.
@@ -78,8 +68,7 @@ class Shell:
             return error if status else None
         # Some commands print one document after another.
         documents = [json.loads(text) for text in re.split(r"(?m)(?<=\n)(?=\{)", result.stdout)]
-        names = [command, *(f"keyward {today}" for former, today in TODAY.items() if command == f"keyward {former}")]
-        self.entries.update(f"{it} {field}" for it in names for document in documents for field in fields("", document))
+        self.entries.update(f"{command} {field}" for document in documents for field in fields("", document))
         return documents[-1]
 
     def script(self, lines: str) -> None:

@@ -31,6 +31,7 @@ NOT_RUN = {
     "keyward drill app": "it takes minutes; test_drill_app.py reads its fields",
     "keyward drill vault-of-files": "it is hidden, and only a drill calls it",
     "keyward dev": "it prints text, and is only for development",
+    "keyward key-store describe": "it is another name of `show`",
     "keyward quota fit": "serde_types.py has its report",
     "keyward profile": "it writes to the home directory; test_command_names.py reads its fields",
     "keyward bench": "serde_types.py has its report and its comparison",
@@ -111,11 +112,11 @@ def keys(k: Shell) -> str:
     k.write("policy", k.text(f"key policy show {key}"))
     k.script(f"""
         key list
-        key describe {key}
+        key show {key}
         key set-description {key} text
         key disable {key}
         key schedule-deletion {key}
-        key describe {key}
+        key show {key}
         key deletion status {key}
         key cancel-deletion {key}
         key enable {key}
@@ -127,7 +128,6 @@ def keys(k: Shell) -> str:
         key untag {key} c
         key tags {key}
         key policy show {key}
-        key policy {key}
         key policy put {key} policy
         alias create alias/b {key}
         alias update alias/b {key}
@@ -137,11 +137,11 @@ def keys(k: Shell) -> str:
     external = k("key create --external")["KeyId"]
     k(f"key import {external} --days 9 --description text", stdin="k" * 32)
     k.script(f"""
-        key describe {external}
+        key show {external}
         key rotations {external}
         key delete-material {external}
     """)
-    k("key describe alias/missing", status=3)
+    k("key show alias/missing", status=3)
     return key
 
 
@@ -171,7 +171,7 @@ def cryptography(k: Shell, key: str) -> None:
         key decapsulate {kem} capsule
         key last-usage {key}
         file encrypt --key-id {key} plain --out encrypted --context a=b
-        file inspect encrypted
+        file show encrypted
         file decrypt encrypted --out decrypted
     """)
 
@@ -295,14 +295,14 @@ def key_stores(k: Shell) -> None:
         k("key-store connect external")
         key = k(f"key create --key-store external --xks-key-id {proxy.add_key()}")["KeyId"]
         k.script(f"""
-            key describe {key}
+            key show {key}
             key encrypt {key} plain
             key-store update external --name vault
             key-store disconnect vault
         """)
         proxy.mode = "down"
         k("key-store connect vault", status=1)
-        k("key-store describe vault")
+        k("key-store show vault")
         k("key-store list")
         k("key-store disconnect vault")
 
@@ -349,7 +349,7 @@ def quotas(k: Shell, key: str) -> None:
         quota set --each-account --limit 1000/s
         quota set --each-principal --limit 1000/s
         key encrypt {key} plain
-        quota get --each-account
+        quota show --each-account
         quota list
         quota usage
         quota plan
@@ -378,7 +378,7 @@ def hsms(k: Shell) -> None:
     k(f"hsm update {cluster} --serial 1234 --trust-anchor {k.env['KEYWARD_CA']}")
     k(f"key-store create operator-tour --hsm {cluster} --pin-file - --trust-anchor {k.env['KEYWARD_CA']}", "1234567")
     k("key-store connect operator-tour", status=1)
-    k("key-store describe operator-tour")
+    k("key-store show operator-tour")
     k.script(f"""
         hsm list
         key-store disconnect operator-tour
@@ -418,7 +418,7 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
         backup rehearse --from store --recovery-key recovery.key
         backup restore --from store --recovery-key recovery.key --rehearsal {COPY}
         recovery-key remove
-        snapshot inspect snapshot
+        snapshot show snapshot
         snapshot verify snapshot --config {config}
     """)
 
@@ -441,7 +441,7 @@ def replication(k: Shell, regions: Regions) -> None:
 
     def settle(primary: str) -> None:
         def is_settled(env: dict[str, str]) -> bool:
-            text = k.run(f"key describe {key} --output json", **env).stdout
+            text = k.run(f"key show {key} --output json", **env).stdout
             return '"KeyState": "Enabled"' in text and re.search(rf'"PrimaryKey": {{[^}}]*"{primary}"', text)
 
         wait_until(lambda: is_settled(k.env) and is_settled(other))
@@ -451,9 +451,9 @@ def replication(k: Shell, regions: Regions) -> None:
     change = k(f"key replication {key}")["Change"]
     k(f"key wait-for {change}", **other)
     k(f"region status --change {change}")
-    k(f"key describe {key}")
+    k(f"key show {key}")
     k(f"key schedule-deletion {key}")
-    k(f"key describe {key}")
+    k(f"key show {key}")
     k(f"key cancel-deletion {key}")
     k(f"key disable {key} --all-regions")
     k(f"key enable {key} --all-regions")
@@ -463,7 +463,6 @@ def replication(k: Shell, regions: Regions) -> None:
     settle(REGION)
     k(f"region fail-over --to {REGION}")
     k.write("bundle", k("region peer-bundle", **other)["Card"])
-    k("region card")
 
     # A promotion overrides a change that the other Region has not seen.
     regions.fault("cut", REGION, OTHER_REGION)
@@ -571,8 +570,8 @@ def setup(k: Shell) -> None:
         with node(k, "machine/etc/keyward"):
             k("setup found described")
             env = dict(re.findall(r"(\w+)=(\S+)", (k.directory / "described/env").read_text()))
-            k("setup describe", **env)
-            k("setup describe --out again", **env)
+            k("setup show", **env)
+            k("setup show --out again", **env)
 
 
 def roots(k: Shell) -> None:
@@ -585,7 +584,6 @@ def roots(k: Shell) -> None:
     root = k(f"root add 1 shamir --path {k.directory}/shamir --needed 2 {keepers}")["RootId"]
     share = k(f"root take-share 1 {root}", **signed_by("kim"))["Share"]
     k(f"root submit-share 1 {root}", stdin=share)
-    k(f"root give-share 1 {root}", stdin=share)
     k("root admit file shamir")
     k("root list")
     k("root admit --all")

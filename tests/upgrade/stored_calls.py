@@ -95,6 +95,8 @@ def save_calls(path: Path, calls: list[Call]) -> None:
 
 def with_current_names(call: Call) -> Call:
     """Returns a recorded call as this version spells it."""
+    if call.arguments[:2] in (["key", "describe"], ["file", "inspect"], ["snapshot", "inspect"]):
+        call.arguments[1] = "show"
     if call.arguments[:2] == ["key", "replication"]:
         for region in call.response.get("Regions", []):
             if "BeingMade" in region:

@@ -27,6 +27,7 @@ class Objects:
     """Creates the objects, and collects the calls that show them. Commands have the form of commit 7133692."""
 
     bundle_command = "card"
+    describe, inspect = "describe", "inspect"
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment, self.eu, self.us = deployment, deployment.eu, deployment.us
@@ -170,7 +171,7 @@ class Objects:
 
     def move_primary(self, key: str, node: Node, other: Node) -> None:
         node.text("key", "update-primary", key, other.region)
-        wait_until(lambda: node("key", "describe", key)["KeyState"] == "Enabled")
+        wait_until(lambda: node("key", self.describe, key)["KeyState"] == "Enabled")
         self.deployment.wait_until_replicated()
 
     def encrypt(
@@ -190,8 +191,8 @@ class Objects:
 
     def check_keys_that_age(self) -> None:
         key = self.keys[REGION].pop("deleted")
-        wait_until(lambda: not self.eu.succeeds("key", "describe", key))
-        self.show(self.eu, "key", "describe", key, error="NotFoundException")
+        wait_until(lambda: not self.eu.succeeds("key", self.describe, key))
+        self.show(self.eu, "key", self.describe, key, error="NotFoundException")
         self.show(self.eu, "key", "deletion", "status", key, ignored=["Nodes"])
 
     def create_keys(self) -> None:
@@ -217,7 +218,7 @@ class Objects:
         self.save("files/document", "".join(f"line {number}\n" for number in range(7000)))
         for file, options in [("files/document", []), ("files/message", ["--signed"])]:
             eu.text("file", "encrypt", "--key-id", key, file, "--out", f"{file}.encrypted", "--context=a=b", *options)
-            self.show(eu, "file", "inspect", f"{file}.encrypted")
+            self.show(eu, "file", self.inspect, f"{file}.encrypted")
 
         disabled = self.key(eu, "disabled")
         self.encrypt(disabled, "disabled", error="DisabledException")
@@ -311,7 +312,7 @@ class Objects:
         self.show(node, "root", "list", ignored=["Place", "Health", "Reason"], in_snapshot=False)
 
     def show_key(self, node: Node, key: str) -> None:
-        for verb in ["describe", "tags", "rotations"]:
+        for verb in [self.describe, "tags", "rotations"]:
             self.show(node, "key", verb, key)
         if key.startswith("mrk-"):
             self.show(node, "key", "replication", key, ignored=["Change"])
@@ -320,7 +321,7 @@ class Objects:
         for node in self.deployment.nodes.values():
             node.text("snapshot", "save", f"{node.region}.snapshot")
             self.show_region(node)
-        self.show(self.us, "snapshot", "inspect", f"{OTHER_REGION}.snapshot")
+        self.show(self.us, "snapshot", self.inspect, f"{OTHER_REGION}.snapshot")
         self.send_calls()
 
     def send_calls(self) -> None:

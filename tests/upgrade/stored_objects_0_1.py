@@ -73,7 +73,7 @@ class Objects01(Objects):
     def check_keys_that_age(self) -> None:
         super().check_keys_that_age()
         key = self.keys[REGION]["import-expired"]
-        wait_until(lambda: self.eu("key", "describe", key)["KeyState"] == "PendingImport")
+        wait_until(lambda: self.eu("key", self.describe, key)["KeyState"] == "PendingImport")
 
     def change(self) -> None:
         super().change()
@@ -276,8 +276,8 @@ class Objects01(Objects):
         eu.text("policy", "put", "all", "user/s3-user", self.document(allow("s3:*"), allow("kms:*")))
         self.credentials("s3-user", eu("access-key", "create", user("s3-user")))
         with self.deployment.s3_server():
-            self.create_objects(eu("key", "describe", "alias/main")["Arn"])
-        self.keys[REGION]["managed"] = eu("key", "describe", "alias/aws/s3")["KeyId"]
+            self.create_objects(eu("key", self.describe, "alias/main")["Arn"])
+        self.keys[REGION]["managed"] = eu("key", self.describe, "alias/aws/s3")["KeyId"]
 
     def create_objects(self, key: str) -> None:
         for bucket in ["plain", "encrypted", "removed"]:
@@ -342,10 +342,10 @@ class Objects01(Objects):
             )
 
     def show_key(self, node: Node, key: str) -> None:
-        if node("key", "describe", key)["KeySpec"] == "SYMMETRIC_DEFAULT":
+        if node("key", self.describe, key)["KeySpec"] == "SYMMETRIC_DEFAULT":
             super().show_key(node, key)
         else:
-            self.show(node, "key", "describe", key)
+            self.show(node, "key", self.describe, key)
 
     def record(self) -> None:
         with self.deployment.s3_server():

@@ -28,6 +28,8 @@ def start_all(nodes: list[Node]) -> None:
 class Objects020(Objects019):
     """Commands have the form of version 0.20.0."""
 
+    describe = inspect = "show"
+
     def configure(self, node: Node, root: str, further: str = "") -> None:
         super().configure(node, root, further)
         if node is self.eu or node.region == CRASHED_REGION:

@@ -48,7 +48,7 @@ class Objects09(Objects01):
         key = self.eu("key", "create", "--key-store", store, "--alias", f"alias/{store}", *options)["KeyId"]
         blob = self.eu("key", "encrypt", key, "files/message", "--context", "a=b")["CiphertextBlob"]
         self.save(f"files/{store}.ciphertext", blob)
-        self.show(self.eu, "key", "describe", key)
+        self.show(self.eu, "key", self.describe, key)
 
     def create_store_in_token(self) -> None:
         eu = self.eu

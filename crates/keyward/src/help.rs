@@ -74,23 +74,10 @@ pub fn short(root: Command) -> Command {
         })
 }
 
-/// Adds a line for each command below `command` that had another name in an earlier release.
-fn add_former_names(text: &mut String, path: &str, command: &Command) {
-    for below in command.get_subcommands() {
-        let today = format!("{path} {}", below.get_name());
-        for former in below.get_all_aliases() {
-            let _ = write!(text, "\n  {:34}{today}", format!("{path} {former}"));
-        }
-        add_former_names(text, &today, below);
-    }
-}
-
 /// Returns the text of `keyward help --all`.
 pub fn all(root: Command) -> String {
-    let mut former = "The earlier names on the left still work:".to_owned();
-    add_former_names(&mut former, "keyward", &root);
     let template = format!(
-        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{{all-args}}\n\n{former}\n\n{EXIT_STATUS}",
+        "{{about}}\n\n{{usage-heading}} {{usage}}\n\n{}{{all-args}}\n\n{EXIT_STATUS}",
         groups(&root, true)
     );
     let root = root
@@ -137,11 +124,6 @@ mod tests {
             "{encrypt}"
         );
         let all = all(Cli::command());
-        assert!(
-            ["  recovery-key ", "--operator-cert", "keyward key describe "]
-                .iter()
-                .all(|it| all.contains(it)),
-            "{all}"
-        );
+        assert!(["  recovery-key ", "--operator-cert"].iter().all(|it| all.contains(it)), "{all}");
     }
 }

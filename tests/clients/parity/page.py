@@ -40,7 +40,7 @@ documentation; nobody has run them against AWS. Error names omit the suffix `Exc
   allow. Keyward has no VPC endpoint services.
 * DescribeCustomKeyStores has one more member, ConnectionErrorMessage. It explains a failed
   connection, and why a connected store does not work. AWS's SDKs drop it; `keyward key-store
-  describe` shows it.
+  show` prints it.
 
 ## Operations and their input members
 

@@ -118,7 +118,6 @@ EFBIG, where a full disk returns ENOSPC.")]
 
 Unsealed keys stay usable for an hour, or for as long as `dev up --root-grace` says. A node that starts without its
 root waits for it.")]
-    #[command(alias = "root-away")]
     RootUnavailable {
         /// Node or whole Region
         #[arg(value_name = "REGION[/NODE]")]

@@ -61,7 +61,6 @@ Each keeper of a share is an operator, and is the only one who can take that sha
     /// it
     #[command(after_help = "Example:\n  keyward root submit-share 2 \
                             shamir:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a")]
-    #[command(alias = "give-share")]
     SubmitShare {
         /// Id of the node
         node: u64,

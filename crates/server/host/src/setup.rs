@@ -58,7 +58,7 @@ The command never founds a Region, never touches a node's data, and never restar
     #[command(after_help = "Examples:
   keyward setup show
   keyward setup show --out region       for a Region that was set up in another way")]
-    #[command(name = "show", alias = "describe")]
+    #[command(name = "show")]
     Describe {
         /// Write region.toml and ca.pem to this directory instead, unless it has a description
         #[arg(long, value_name = "DIR")]

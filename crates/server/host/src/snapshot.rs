@@ -40,7 +40,7 @@ pub enum SnapshotFileCommand {
     /// --recovery-key, also check its signature
     #[command(after_help = "Example:\n  keyward snapshot show /backup/eu-west-1.snapshot --ca \
                             /etc/keyward/ca.pem")]
-    #[command(name = "show", alias = "inspect")]
+    #[command(name = "show")]
     Inspect {
         /// The snapshot; `-` reads it from standard input
         file: PathBuf,

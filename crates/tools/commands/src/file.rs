@@ -70,7 +70,7 @@ pub enum FileCommand {
         force: bool,
     },
     /// Show the header of an encrypted file. Nothing in it is authenticated
-    #[command(name = "show", alias = "inspect")]
+    #[command(name = "show")]
     Inspect {
         /// Encrypted file; `-` is standard input
         input: PathBuf,

@@ -32,7 +32,7 @@ use crate::waiting;
 use aliases::{check_alias_is_free, parse_new_alias};
 use encryption::EncryptionCommand;
 use import::ImportCommand;
-use policy::KeyPolicyArgs;
+use policy::KeyPolicyCommand;
 use shared_secrets::SharedSecretCommand;
 use show::{show_deletion, show_key, show_replication};
 use signatures::SignatureCommand;
@@ -134,7 +134,7 @@ pub enum KeyCommand {
     /// Find keys by alias, description, tag, state and last use
     Search(KeySearchArgs),
     /// Show the properties of a key
-    #[command(name = "show", alias = "describe")]
+    #[command(name = "show")]
     Describe {
         /// Id, ARN or alias of the key
         key_id: String,
@@ -262,9 +262,8 @@ Example:
         key_id: String,
     },
     /// Show or replace the key policy
-    #[command(arg_required_else_help = true)]
-    #[command(override_usage = "keyward key policy [OPTIONS] <COMMAND>")]
-    Policy(KeyPolicyArgs),
+    #[command(subcommand)]
+    Policy(KeyPolicyCommand),
     /// List the principals that could call an action on a key, and why
     #[command(after_help = "Example:
   keyward key who-can alias/orders decrypt
@@ -318,7 +317,7 @@ impl KeyCommand {
     pub fn policy_file(&self) -> Option<&PathBuf> {
         match self {
             Self::Create { policy, .. } => policy.as_ref(),
-            Self::Policy(args) => args.policy_file(),
+            Self::Policy(command) => command.policy_file(),
             Self::Reopen { file, .. } => Some(file),
             _ => None,
         }

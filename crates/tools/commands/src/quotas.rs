@@ -38,7 +38,7 @@ Minutes and days are those of the Region's clock (UTC).")]
     },
     /// Show one quota
     #[command(after_help = "Example:\n  keyward quota show --each-principal")]
-    #[command(name = "show", alias = "get")]
+    #[command(name = "show")]
     Get {
         #[command(flatten)]
         name: QuotaNameArgs,

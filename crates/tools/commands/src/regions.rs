@@ -32,7 +32,6 @@ pub enum RegionCommand {
         after_help = "Example:\n  keyward region peer-bundle > eu-west-1.bundle     here; then in \
                       the other Region:\n  keyward region add eu-west-1.bundle --accounts 111122223333"
     )]
-    #[command(alias = "card")]
     PeerBundle,
     /// Approve another Region with its peer bundle, or change its endpoints
     #[command(
@@ -91,14 +90,10 @@ Example:
 
 When the lost Region comes back, `keyward region report` there lists the changes that it had acknowledged and not
 shipped. Promotion is rejected while the Region is running: `keyward region fail-over` moves keys without loss.")]
-    #[command(override_usage = "keyward region promote [OPTIONS] --lost <REGION>")]
     Promote {
         /// Name of the lost Region
-        #[arg(long, value_name = "REGION", required_unless_present = "old_lost")]
-        lost: Option<String>,
-        /// The old form of --lost
-        #[arg(hide = true, value_name = "REGION", conflicts_with = "lost")]
-        old_lost: Option<String>,
+        #[arg(long, value_name = "REGION")]
+        lost: String,
         /// Promote even if the Region is running, or may be running
         #[arg(long)]
         force: bool,
@@ -107,15 +102,11 @@ shipped. Promotion is rejected while the Region is running: `keyward region fail
     #[command(after_help = "Example:
   keyward region fail-over --to us-east-1      in eu-west-1; rejected if the link with us-east-1 is down
   keyward region fail-over --to eu-west-1      in eu-west-1, too: withdraws the offers that us-east-1 has not accepted")]
-    #[command(override_usage = "keyward region fail-over [OPTIONS] --to <REGION>")]
     FailOver {
         /// Region that takes over. Keys without a replica there stay. This Region's own name
         /// withdraws open offers
-        #[arg(long, value_name = "REGION", required_unless_present = "old_to")]
-        to: Option<String>,
-        /// The old form of --to
-        #[arg(hide = true, value_name = "REGION", conflicts_with = "to")]
-        old_to: Option<String>,
+        #[arg(long, value_name = "REGION")]
+        to: String,
         /// How long to wait until all primaries have moved, in seconds
         #[arg(long, value_name = "SECONDS", default_value_t = 60)]
         wait: u64,
@@ -328,8 +319,7 @@ pub async fn region(
                 check_lag(&status, seconds)?;
             }
         }
-        RegionCommand::Promote { lost, old_lost, force } => {
-            let lost = lost.or(old_lost).unwrap_or_default();
+        RegionCommand::Promote { lost, force } => {
             let request = v1::PromoteRegionRequest { lost: lost.clone(), force };
             let promoted = client.call(request).await?;
             match format {
@@ -342,9 +332,7 @@ pub async fn region(
                 ),
             }
         }
-        RegionCommand::FailOver { to, old_to, wait } => {
-            fail_over(client, format, to.or(old_to).unwrap_or_default(), wait).await?;
-        }
+        RegionCommand::FailOver { to, wait } => fail_over(client, format, to, wait).await?,
         RegionCommand::Forget { region } => {
             let request = v1::ForgetRegionRequest { region: region.clone() };
             client.call(request).await?;

@@ -53,7 +53,7 @@ impl KeyCommand {
             | Self::Import(
                 ImportCommand::Import { key_id, .. } | ImportCommand::DeleteMaterial { key_id, .. },
             ) => Some(key_id),
-            Self::Policy(args) => args.key(),
+            Self::Policy(command) => Some(command.key()),
             Self::Create { .. }
             | Self::List { .. }
             | Self::Search(_)

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use clap::{Args, Subcommand};
+use clap::Subcommand;
 use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_model::limits::POLICY_BYTES_MAX;
@@ -16,48 +16,6 @@ use crate::waiting;
 
 /// The `Id` of the policy that closes a key. Keys are stored with it, so it never changes.
 const CLOSED_POLICY_ID: &str = "keyward-closed-1";
-
-/// The arguments of `keyward key policy`.
-#[derive(Args)]
-pub struct KeyPolicyArgs {
-    #[command(subcommand)]
-    command: Option<KeyPolicyCommand>,
-    /// The old form of `show KEY`
-    #[arg(hide = true, value_name = "COMMAND", value_parser = parse_old_key_id)]
-    old_key_id: Option<String>,
-}
-
-/// Tells a key from a mistyped command: every key id has a hyphen.
-fn parse_old_key_id(text: &str) -> Result<String, &'static str> {
-    if text.contains('-') { Ok(text.to_owned()) } else { Err("expected show or put") }
-}
-
-impl KeyPolicyArgs {
-    pub(super) fn key(&mut self) -> Option<&mut String> {
-        match &mut self.command {
-            Some(KeyPolicyCommand::Show { key_id } | KeyPolicyCommand::Put { key_id, .. }) => {
-                Some(key_id)
-            }
-            None => self.old_key_id.as_mut(),
-        }
-    }
-
-    pub(super) fn policy_file(&self) -> Option<&PathBuf> {
-        match &self.command {
-            Some(KeyPolicyCommand::Put { file, .. }) => Some(file),
-            _ => None,
-        }
-    }
-
-    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
-        let command = match (self.command, self.old_key_id) {
-            (Some(command), None) => command,
-            (None, Some(key_id)) => KeyPolicyCommand::Show { key_id },
-            _ => return Err(Failure::usage("expected `show KEY` or `put KEY FILE`")),
-        };
-        command.run(client, format).await
-    }
-}
 
 /// The commands of `keyward key policy`.
 #[derive(Subcommand)]
@@ -84,7 +42,19 @@ pub enum KeyPolicyCommand {
 }
 
 impl KeyPolicyCommand {
-    async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+    pub(super) const fn key(&mut self) -> &mut String {
+        let (Self::Show { key_id } | Self::Put { key_id, .. }) = self;
+        key_id
+    }
+
+    pub(super) const fn policy_file(&self) -> Option<&PathBuf> {
+        match self {
+            Self::Put { file, .. } => Some(file),
+            Self::Show { .. } => None,
+        }
+    }
+
+    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
         match self {
             Self::Show { key_id } => {
                 let request = v1::GetKeyPolicyRequest { key_id, policy_name: None };

@@ -46,6 +46,7 @@ The store is disconnected until you run `keyward key-store connect`.")]
     List,
     /// Show a store, and why it does not work
     #[command(after_help = "Example:\n  keyward key-store show signing")]
+    // The manual of 0.20.0 tells users to run it as `describe`.
     #[command(name = "show", alias = "describe")]
     Describe {
         /// Id or name of the store
