@@ -186,7 +186,7 @@ def after_restore(call):
         # A restored Region cannot know the uses since its snapshot, and says so.
         call.ignored = [*call.ignored, "NotCovered"]
         call.response.pop("NotCovered", None)
-    elif call.arguments[:2] == ["key", "describe"] and call.response.get("KeyState") == "PendingDeletion":
+    elif call.arguments[:2] == ["key", "show"] and call.response.get("KeyState") == "PendingDeletion":
         call.response["KeyState"] = "Disabled"
         del call.response["DeletionDate"]
     elif call.arguments == ["key", "decrypt", "files/pending-deletion.ciphertext"]:
@@ -270,9 +270,9 @@ def test_signed_audit_heads_and_exports_verify(old):
 def test_what_was_begun_before_the_upgrade_can_be_completed(old):
     old.start()
 
-    key = old.us("key", "describe", "alias/approval-approve")["KeyId"]
+    key = old.us("key", "show", "alias/approval-approve")["KeyId"]
     old.us.text("key", "disable", key)
-    assert old.us("key", "describe", key)["KeyState"] == "Disabled"
+    assert old.us("key", "show", key)["KeyState"] == "Disabled"
 
     shares = [f"{REGION}/break-glass/share-{number}" for number in [2, 3]]
     assert old.eu("break-glass", "open", *shares, "--reason", "test")["SessionToken"]
