@@ -145,12 +145,10 @@ def describe(section: Section, defaults: dict[str, Any], texts: dict[str, str], 
         yield from [f"### `[{section.name}]`", meaning(section.name, section.comment)]
     else:
         yield top
-    rows = []
-    for it in section.settings:
-        aliases = "".join(f" Its old name, `{alias}`, works too." for alias in it.member.serde("alias"))
-        rows.append(
-            (f"`{it.name}`", type_of(it), default_of(it, defaults), meaning(key(section, it), it.comment) + aliases)
-        )
+    rows = [
+        (f"`{it.name}`", type_of(it), default_of(it, defaults), meaning(key(section, it), it.comment))
+        for it in section.settings
+    ]
     if rows:
         yield table(["setting", "type", "default", "meaning"], rows)
 

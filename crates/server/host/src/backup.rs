@@ -84,7 +84,7 @@ First make sure that the store's volume is mounted. Otherwise the job fills the 
 #[derive(Args)]
 pub struct StoreArgs {
     /// A directory, or s3://BUCKET/PREFIX
-    #[arg(long, alias = "to", env = "KEYWARD_BACKUP_STORE", value_name = "STORE")]
+    #[arg(long, env = "KEYWARD_BACKUP_STORE", value_name = "STORE")]
     from: String,
     #[command(flatten)]
     s3: S3Options,

@@ -244,7 +244,6 @@ impl Default for HsmSection {
 #[serde(deny_unknown_fields, default)]
 pub struct AuditSection {
     /// The directory of the segments. Defaults to `audit` in the data directory.
-    #[serde(alias = "folder")] // Its name in existing configuration files.
     pub directory: Option<PathBuf>,
     /// When records are synced to the disk: `soon` (within 100 ms) or `always` (before the response
     /// is sent).

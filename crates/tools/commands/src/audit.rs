@@ -129,7 +129,7 @@ impl TimeRange {
 #[derive(Args)]
 pub struct TrailLocation {
     /// Directory of the audit trail [default: as in the node's configuration]
-    #[arg(long, alias = "folder", value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
     #[command(flatten)]
     node: ConfigFile,

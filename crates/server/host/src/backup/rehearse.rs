@@ -52,7 +52,7 @@ pub struct RehearseArgs {
     work_dir: Option<PathBuf>,
     /// A backup store (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a
     /// lost node. Give it once for each source, as for `keyward backup restore`
-    #[arg(long, alias = "to", env = "KEYWARD_BACKUP_STORE", value_name = "STORE", required = true)]
+    #[arg(long, env = "KEYWARD_BACKUP_STORE", value_name = "STORE", required = true)]
     from: Vec<String>,
     #[command(flatten)]
     s3: S3Options,

@@ -24,13 +24,7 @@ pub struct RestoreFromStore {
     /// A backup store (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a
     /// lost node. Give it once for each source. The base is the first snapshot file, or else the newest
     /// state of the stores, or else the newest directory. The keys and revocations of all others are merged
-    #[arg(
-        long,
-        alias = "to",
-        env = "KEYWARD_BACKUP_STORE",
-        value_name = "SOURCE",
-        required = true
-    )]
+    #[arg(long, env = "KEYWARD_BACKUP_STORE", value_name = "SOURCE", required = true)]
     from: Vec<String>,
     /// First install this kit of `keyward setup kits`, and afterwards start the node. Only --operator-out then
     /// creates an operator

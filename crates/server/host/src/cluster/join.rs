@@ -37,7 +37,7 @@ pub struct JoinArgs {
     node: NodeArgs,
     /// How long the node may take to reach the Region and catch up, in seconds. Without this option,
     /// the command gives up after 10 s if no member responds at all
-    #[arg(long, alias = "patience", default_value_t = WAIT_SECONDS, value_name = "SECONDS")]
+    #[arg(long, default_value_t = WAIT_SECONDS, value_name = "SECONDS")]
     timeout: u64,
 }
 

@@ -84,7 +84,7 @@ pub struct RestoreArgs {
     rehearsal: bool,
     /// Restore although nodes of the Region are still running. What they acknowledged since the
     /// backup is lost, and there are two Regions of the same name until these nodes are stopped
-    #[arg(long, alias = "over-a-living-region")]
+    #[arg(long)]
     allow_running_region: bool,
 }
 

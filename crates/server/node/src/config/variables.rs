@@ -8,7 +8,7 @@ use std::ffi::OsString;
 use keyward_terminal::output::errln;
 use serde::de::{self, Deserialize, Visitor};
 use toml::Spanned;
-use toml::de::{DeString, DeTable, DeValue};
+use toml::de::{DeTable, DeValue};
 
 use super::Config;
 
@@ -287,15 +287,6 @@ impl Variable {
         if self.key == TAG && tag.is_some_and(|tag| tag.get_ref().as_str() != Some(&self.value)) {
             // The file's settings are those of another provider.
             section.clear();
-        }
-        // The file may have the setting under an older name.
-        let is_same = |other: &&Spanned<DeString<'a>>| {
-            let both = [*other, &key].map(|name| (name.clone(), value.clone()));
-            let why = objection(self.section, &both.into_iter().collect());
-            why.is_some_and(|why| why.starts_with("duplicate field"))
-        };
-        if let Some(older) = section.keys().find(is_same).cloned() {
-            section.remove(&older);
         }
         section.insert(key, value);
         Ok(())

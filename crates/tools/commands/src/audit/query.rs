@@ -35,7 +35,7 @@ pub struct QueryArgs {
     #[arg(long, value_delimiter = ',', conflicts_with_all = ["directory", "config"])]
     node: Vec<NodeId>,
     /// Read the files in this directory, and call no node
-    #[arg(long, alias = "folder", value_name = "DIR")]
+    #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
     /// Read the files of the node with this configuration file, and call no node
     #[arg(long, value_name = "FILE")]
