@@ -9,10 +9,6 @@ use keyward_terminal::Failure;
 pub struct ThisMachine;
 
 impl LocalNode for ThisMachine {
-    fn exists(&self, config: &Path) -> bool {
-        Config::exists(config)
-    }
-
     fn settings(&self, config: &Path) -> Result<NodeSettings, Failure> {
         let config = Config::load(config, &Overrides::default()).map_err(Failure::from_error)?;
         Ok(NodeSettings {

@@ -7,9 +7,6 @@ use keyward_terminal::Failure;
 
 /// Reads a node's configuration. Only the server knows its format.
 pub trait LocalNode: Sync {
-    /// Returns whether this file or the environment configures a node.
-    fn exists(&self, config: &Path) -> bool;
-
     fn settings(&self, config: &Path) -> Result<NodeSettings, Failure>;
 }
 

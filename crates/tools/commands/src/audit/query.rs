@@ -94,9 +94,6 @@ pub async fn query(
     let directory = match (args.directory, args.config) {
         (Some(directory), _) => Some(directory),
         (None, Some(config)) => Some(configured_directory(node, &config)?),
-        (None, None) if connect.endpoint.is_empty() && args.node.is_empty() => {
-            local_directory(node)?
-        }
         (None, None) => None,
     };
     let mut results = Results { printer, filter, lines: 0, last: None };
@@ -123,19 +120,6 @@ pub async fn query(
         return Ok(());
     }
     Err(Failure::new("the result may be incomplete: see the warnings").next("keyward audit verify"))
-}
-
-/// Returns the audit directory of this machine's node, if there is one. Scripts from before version
-/// 0.1.0 name neither a directory nor an endpoint.
-fn local_directory(node: &dyn LocalNode) -> Result<Option<PathBuf>, Failure> {
-    let config = std::env::var_os("KEYWARD_CONFIG");
-    let config = PathBuf::from(config.unwrap_or_else(|| "/etc/keyward/keyward.toml".into()));
-    if !node.exists(&config) {
-        return Ok(None);
-    }
-    let directory = configured_directory(node, &config)?;
-    errln!("warning: searching only {}; to search all nodes, pass --endpoint", directory.display());
-    Ok(Some(directory))
 }
 
 /// Prints the records of a directory, and returns what they do not cover.
