@@ -335,18 +335,12 @@ pub struct ShamirOptions {
     #[arg(long, required = true)]
     pub needed: Option<u8>,
     /// The number of shares. Only used to create the root.
-    #[arg(long, hide = true, value_parser = reject_shares)]
+    #[arg(skip)]
     pub shares: Option<u8>,
     /// Operator who keeps a share. Give it several times: a new root has one share for each keeper
     #[arg(long = "keeper", value_name = "ARN")]
     #[serde(skip)]
     pub keepers: Vec<String>,
-}
-
-/// Rejects the old option `--shares`.
-fn reject_shares(_: &str) -> Result<u8, &'static str> {
-    Err("this option was removed, because one person could take all shares. Name the keeper of \
-         each share instead: --keeper ARN --keeper ARN")
 }
 
 impl RootOptions for ShamirOptions {
