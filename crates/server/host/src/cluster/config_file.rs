@@ -17,10 +17,6 @@ use keyward_node::setup::{absolute, create_directory};
 use keyward_roots::{FileOptions, RootSpec};
 use keyward_terminal::Failure;
 
-/// The settings that Keyward 0.1.0 lacks. A new configuration has them as comments, because a node
-/// that joins during an upgrade must be able to go back to the previous binary.
-const LATER_SETTINGS: [&str; 3] = ["budget_bytes", "permitted_budget_bytes", "free_record_bytes"];
-
 /// The settings for a node that has no configuration file yet.
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
@@ -133,11 +129,7 @@ fn config_text(
         bootstrap: None,
         source: ConfigSource::default(),
     };
-    let mut text = toml::to_string_pretty(&config).map_err(|e| Failure::new(e.to_string()))?;
-    for name in LATER_SETTINGS {
-        text = text.replace(&format!("\n{name} = "), &format!("\n# {name} = "));
-    }
-    Ok(text)
+    toml::to_string_pretty(&config).map_err(|e| Failure::new(e.to_string()))
 }
 
 /// Fails if an option contradicts the configuration file.
