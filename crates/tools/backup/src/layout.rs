@@ -1,7 +1,7 @@
 //! The objects of a store. Any other object is foreign, and is never read or deleted.
 //!
 //! ```text
-//! manifest.json
+//! manifest.json                       (only read)
 //! manifests/00000000000000000007-1a2b3c4d.json
 //! snapshots/eu-west-1-20261102T120000.120Z-1a2b3c4d.snapshot
 //! labels/SNAPSHOT.HISTORY-APPLIED-NUMBER-MARK-RANK-STRETCH

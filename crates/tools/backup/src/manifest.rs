@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::store::Store;
 
-/// The jobs of earlier releases read and replace only this object.
+/// The only manifest of a store that a release before 0.20.0 has written.
 const EARLIER: &str = "manifest.json";
 /// This folder gets a numbered object for each change.
 const NUMBERED: &str = "manifests";
@@ -130,12 +130,6 @@ impl Manifest {
         }
         let number = earlier.last().map_or(1, |(last, _)| last.saturating_add(1));
         add_once(store, &format!("{NUMBERED}/{number:020}{end}"), &json).await?;
-        // With this record, the job of an earlier release notices later returns, and keeps their ends.
-        if self.recorded.is_some() && !store.has(EARLIER).await? {
-            let first = Self { trails: BTreeMap::new(), ..self.clone() };
-            add_once(store, EARLIER, &serde_json::to_vec(&first).map_err(Failure::from_error)?)
-                .await?;
-        }
         for (_, name) in &earlier[..earlier.len().saturating_sub(NUMBERED_KEPT)] {
             // A store may forbid deleting an object.
             if store.delete(name).await.is_err() {
