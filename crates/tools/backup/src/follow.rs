@@ -1,7 +1,6 @@
 //! `keyward backup run --follow`. One loop makes the ordinary runs. Another one stores and confirms the
 //! parts, so that neither a large snapshot nor the audit trails delay a new key.
 
-use std::cell::Cell;
 use std::convert::Infallible;
 use std::time::Duration;
 
@@ -20,7 +19,6 @@ use crate::parts::StoredPart;
 use crate::record::{confirm, message_of};
 use crate::run::{RunArgs, run_once};
 use crate::store::Store;
-use crate::{comparison, earlier};
 
 /// The shortest time between two parts. Each takes two of the 200 calls a second that a job has.
 const PACE: Duration = Duration::from_millis(11);
@@ -80,10 +78,7 @@ impl Job<'_> {
     }
 
     async fn repeat_runs(&self, interval: Duration) -> Failure {
-        let has_stored = Cell::new(false);
         let offer = |header: &Header| {
-            // A later Region remembers that, also while the job restarts.
-            has_stored.set(!comparison::is_possible(header));
             self.base.send_modify(|base| *base = base.take().or_else(|| Some(header.clone())));
         };
         let (mut is_first, mut pause) = (true, PAUSE);
@@ -95,15 +90,9 @@ impl Job<'_> {
                 self.until_base(true).await;
                 self.until_base(false).await;
             };
-            let run = async {
-                if has_stored.get() {
-                    self.check_store().await?;
-                }
-                run_once(self.connect, self.args, &offer).await
-            };
             // The next run continues an interrupted one.
             let result = tokio::select! {
-                result = run => result,
+                result = run_once(self.connect, self.args, &offer) => result,
                 () = needs_snapshot => Ok(()),
             };
             match result {
@@ -124,16 +113,6 @@ impl Job<'_> {
                 _ = self.until_base(false) => {}
             }
         }
-    }
-
-    /// Fails if the store has lost its snapshots, or is down.
-    async fn check_store(&self) -> Result<(), Failure> {
-        let found = earlier::check_not_emptied(&self.args.open(self.connect)?).await;
-        if found.is_err() {
-            let authority = current_authority(&self.connect.operator()?).await?;
-            self.args.renew(self.connect, &authority).await?;
-        }
-        found
     }
 
     async fn store_parts(&self) -> Infallible {

@@ -18,7 +18,7 @@ use crate::manifest::Manifest;
 use crate::record::{confirm, record};
 use crate::retention::Retention;
 use crate::store::{S3Options, Store};
-use crate::{comparison, earlier, follow, layout, open, signed_heads, snapshots, trails};
+use crate::{comparison, follow, layout, open, signed_heads, snapshots, trails};
 
 /// The options of `keyward backup run`.
 #[derive(Args)]
@@ -260,15 +260,11 @@ async fn put_snapshot(
     manifest: &mut Manifest,
     report: &mut Report,
 ) -> Result<(), Failure> {
-    let (new, has_lineage) = (&received.header, comparison::is_possible(&received.header));
-    let is_outdated = if has_lineage {
-        Some(comparison::compare((client, store), (new, catalog), manifest, report).await?)
-    } else {
-        let checked = earlier::check_last((client, store), (new, catalog), manifest, report).await;
-        report.note("the earlier backups were not compared", checked)
-    };
+    let new = &received.header;
+    let is_outdated =
+        comparison::compare((client, store), (new, catalog), manifest, report).await?;
     // The store may have other changes under the name of the history that has just ended.
-    if is_outdated == Some(true) {
+    if is_outdated {
         received = snapshots::receive(client, store).await?;
     }
     let snapshots::Received { draft, header, bytes, authority } = received;
@@ -293,16 +289,10 @@ async fn put_snapshot(
             {
                 return Err(Failure::new(format!("{} has vanished", store.url(&name))));
             }
-            match has_lineage {
-                true => {
-                    comparison::compare((client, store), (&header, catalog), manifest, report).await
-                }
-                false => Ok(false),
-            }
+            comparison::compare((client, store), (&header, catalog), manifest, report).await
         };
         let compared = compared.await;
-        let is_checked =
-            report.note("the snapshot was not reported", compared).and(is_outdated).is_some();
+        let is_checked = report.note("the snapshot was not reported", compared).is_some();
         report.stored = Some(Stored { name, header, bytes, is_checked });
     }
     report.warnings.extend(manifest.unmerged.iter().map(|name| {
