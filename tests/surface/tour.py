@@ -546,6 +546,7 @@ def cluster(k: Shell) -> None:
         """)
         (k.directory / "one/data").rename(k.directory / "lost")
         k(f"snapshot restore snapshot {config} --merge lost --dry-run")
+        k(f"snapshot restore snapshot {config} --from lost --dry-run", KEYWARD_BACKUP_STORE="absent")
         k(f"snapshot restore snapshot {config} --tombstones lost --operator-out restored")
 
 

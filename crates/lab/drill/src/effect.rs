@@ -45,7 +45,8 @@ pub fn effect_of(step: &StepRecord) -> Effect {
         StepCommand::Common(command) => command,
         StepCommand::Dev(DevCommand::Clock(_)) => return Effect::ClockAdvance,
         StepCommand::Host(
-            Host::Cluster(ClusterCommand::Recover(_)) | Host::Snapshot(SnapshotCommand::Restore(_)),
+            Host::Cluster(ClusterCommand::Recover(_))
+            | Host::Snapshot(SnapshotCommand::Restore { .. }),
         ) => {
             return Effect::Recovery { region: Some(step.region.clone()) };
         }

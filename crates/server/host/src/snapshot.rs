@@ -14,12 +14,11 @@ mod verify;
 use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
-use keyward_backup::store::S3Options;
 use keyward_commands::snapshot_save;
 use keyward_terminal::output::Format;
 use keyward_terminal::{ConnectArgs, Failure};
 
-use crate::backup::restore::{Restore, Wanted};
+use crate::backup::restore::RestoreFromStore;
 
 pub use recovery::verify_signer;
 pub use restore::{
@@ -109,27 +108,26 @@ pub enum SnapshotCommand {
     #[command(after_help = "Examples:
   keyward snapshot restore eu-west-1.snapshot --recovery-key recovery.key --address kms-1:7100
   keyward snapshot restore /backup/eu-west-1.snapshot --config /etc/keyward/keyward.toml \\
-      --merge /var/lib/keyward.lost --store /mnt/backups/eu-west-1 --dry-run
+      --from /var/lib/keyward.lost --from /mnt/backups/eu-west-1 --dry-run
   keyward snapshot restore eu-west-1.snapshot --roots-of /media/node-2/keyward.toml
-  keyward snapshot restore eu-west-1.snapshot --merge later.snapshot --resurrect KEY
+  keyward snapshot restore eu-west-1.snapshot --from later.snapshot --resurrect KEY
   keyward snapshot restore eu-west-1.snapshot --rehearsal --recovery-key recovery.key \\
       --config test/keyward.toml --data test/data --address 127.0.0.1:7900 --listen 127.0.0.1:7900")]
-    Restore(Box<RestoreWithStore>),
+    // FILE is the source that is required, and so no variable adds a store.
+    #[command(mut_arg("from", |from| {
+        from.required(false).env(None).visible_alias("store").help(FURTHER_SOURCES)
+    }))]
+    Restore {
+        /// The snapshot
+        file: String,
+        #[command(flatten)]
+        options: Box<RestoreFromStore>,
+    },
 }
 
-#[derive(Args)]
-pub struct RestoreWithStore {
-    /// The snapshot
-    file: PathBuf,
-    #[command(flatten)]
-    restore: RestoreArgs,
-    /// The store of `keyward backup run`: a directory, or s3://BUCKET/PREFIX. The restore then merges
-    /// the last state of each history in it, and shows the losses that its audit records reveal
-    #[arg(long, value_name = "STORE")]
-    store: Option<String>,
-    #[command(flatten)]
-    s3: S3Options,
-}
+const FURTHER_SOURCES: &str = "A further source, whose keys and revocations are merged: a backup store \
+    (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a lost node. Give it \
+    once for each source";
 
 pub async fn snapshot(
     connect: &ConnectArgs,
@@ -138,19 +136,9 @@ pub async fn snapshot(
 ) -> Result<(), Failure> {
     match command {
         SnapshotCommand::File(command) => run_on_file(connect, format, command).await,
-        SnapshotCommand::Restore(args) => Box::pin(restore_from_file(connect, format, *args)).await,
+        SnapshotCommand::Restore { file, options } => {
+            Box::pin(crate::backup::restore::restore(connect, options.with_first_source(file)))
+                .await
+        }
     }
-}
-
-async fn restore_from_file(
-    connect: &ConnectArgs,
-    format: Format,
-    mut args: RestoreWithStore,
-) -> Result<(), Failure> {
-    args.restore.file = args.file;
-    let stores =
-        args.store.iter().map(|location| keyward_backup::open(connect, location, &args.s3));
-    let stores = stores.collect::<Result<_, _>>()?;
-    let restore = Restore { args: args.restore, stores, wanted: Wanted::default() };
-    restore.run(connect, Some(format), &std::env::temp_dir()).await.map(drop)
 }

@@ -1,5 +1,5 @@
-//! The way from any sources to the planner. `backup restore`, `snapshot restore`, `backup rehearse` and
-//! `cluster recover` all take it.
+//! The way from any sources to the planner. `backup restore`, `backup rehearse` and `cluster recover` all
+//! take it.
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use super::chain::{Chain, Choice, Gaps};
 use super::sources::{self, StoreSource};
 use crate::snapshot::{RestoreArgs, Restored, data_directory};
 
-/// The options of `keyward backup restore`.
+/// The options of `keyward backup restore`, and of its other spelling, `keyward snapshot restore`.
 #[derive(Args)]
 pub struct RestoreFromStore {
     /// A backup store (a directory, or s3://BUCKET/PREFIX), a snapshot file, or the data directory of a
@@ -36,6 +36,14 @@ pub struct RestoreFromStore {
     restore: RestoreArgs,
     #[command(flatten)]
     s3: S3Options,
+}
+
+impl RestoreFromStore {
+    /// Puts a source before those of `--from`.
+    pub(crate) fn with_first_source(mut self, source: String) -> Self {
+        self.from.insert(0, source);
+        self
+    }
 }
 
 /// Which state of the stores is the base.
