@@ -46,7 +46,7 @@ pub fn check_empty(config: &Config) -> Result<(), Failure> {
     ))
     .next(
         "if that node is lost, move the directory away (mv DIR DIR.lost), and pass it, so \
-         that its newer keys and its deletions are kept: --merge DIR.lost",
+         that its newer keys and its deletions are kept: --from DIR.lost",
     ))
 }
 

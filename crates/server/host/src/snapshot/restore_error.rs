@@ -60,7 +60,7 @@ pub enum RestoreError {
     #[error("nothing was restored, because keys or key material would be lost")]
     LosesKeys,
     #[error(
-        "{0} was not deleted after the backup, as far as --merge shows: there is nothing to \
+        "{0} was not deleted after the backup, as far as the sources show: there is nothing to \
          resurrect"
     )]
     NotDeleted(KeyId),

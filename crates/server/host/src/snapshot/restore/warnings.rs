@@ -71,7 +71,7 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
         let why = match cause {
             LossCause::Unopened if args.later.with_gaps.is_some() => {
                 "their material is in a part that cannot be used, or no available root opens it. Look \
-                 for another copy of the store, or pass a node's data as --merge, with --roots-of"
+                 for another copy of the store, or pass a node's data as --from, with --roots-of"
             }
             LossCause::Unopened => {
                 "none of the available roots opens them. Also pass the roots of that source's node: \
@@ -97,7 +97,7 @@ pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) 
         warnings.push(
             "KEYS ARE LOST: the audit records show keys, material or objects that no source has. They are \
              listed in KeysLost and KeyMaterialsLost, and what they encrypted cannot be decrypted. \
-             If you find a later snapshot or the data directory of a node, pass it as --merge. \
+             If you find a later snapshot or the data directory of a node, pass it as --from. \
              Multi-Region keys return from their replicas, if they have any."
                 .to_owned(),
         );
