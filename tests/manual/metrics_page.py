@@ -41,7 +41,7 @@ def failed_authentication() -> list[str]:
 def generate() -> dict[str, str]:
     helps = pairs("node/metric_help.rs", "HELP")
     # The tests of tests/surface compare this list with a running node.
-    listed = lists.read(ROOT / "tests/surface/metrics.txt") - lists.read_retired(ROOT / "tests/surface/retired.txt")
+    listed = lists.read(ROOT / "tests/surface/metrics.txt")
     entries = [entry.split() for entry in sorted(listed)]
     kinds = {entry[0]: entry[1] for entry in entries if len(entry) == 2}
     differing = sorted(set(kinds) ^ set(helps))

@@ -15,13 +15,6 @@ def append(file: pathlib.Path, entries: set[str]) -> None:
     file.write_text("".join(f"{entry}\n" for entry in sorted(read(file) | entries)))
 
 
-def read_retired(file: pathlib.Path) -> set[str]:
-    """Returns the entries of a file in which each paragraph begins with a comment that gives the reason."""
-    paragraphs = file.read_text().strip().split("\n\n")
-    assert all(paragraph.startswith("# ") for paragraph in paragraphs), f"a paragraph of {file.name} has no reason"
-    return {line for paragraph in paragraphs for line in paragraph.splitlines() if not line.startswith("#")}
-
-
 def broken(listed: set[str], current: set[str]) -> list[str]:
     needs = dict(map(requirements, (entry for entry in current if " needs [" in entry)))
     fields = {entry.rpartition(" ")[0] for entry in current}

@@ -1,7 +1,7 @@
-"""Programs that work with one release must work with all later ones. The `.txt` files list what they can depend on.
+"""The `.txt` files list what programs can depend on, so that no change breaks one by accident.
 
-`make surface` appends new entries, and never removes one. If an entry has disappeared or changed, bring it back, for
-example as a hidden alias. An entry that ends on purpose stays in its list, and is repeated in `retired.txt`.
+`make surface` appends new entries. To end an entry on purpose, delete its line, and give its upgrade step in the
+changelog. CONTRIBUTING.md says when that is allowed.
 """
 
 import os
@@ -66,9 +66,7 @@ def test_the_surface_is_as_listed(name, request):
         lists.append(file, current)
     listed = lists.read(file)
     problems = {
-        "are gone or have changed, which breaks programs. Bring them back": lists.broken(
-            listed - lists.read_retired(HERE / "retired.txt"), current
-        ),
+        "are gone or have changed, which breaks programs. See CONTRIBUTING.md": lists.broken(listed, current),
         "are new. Run `make surface` to append them": sorted(current - listed),
     }
     report = [
@@ -85,11 +83,6 @@ def test_the_tour_runs_every_command(commands, seen):
     ran = {entry.partition(" .")[0] for entry in seen.fields}
     missing = sorted(name for name in leaves - ran if not any(re.match(rf"{x}( |$)", name) for x in tour.NOT_RUN))
     assert not missing, f"add these commands to tests/surface/tour.py, then run `make surface`: {missing}"
-
-
-def test_retired_entries_stay_in_their_lists():
-    listed = {entry for name in SURFACE for entry in lists.read(HERE / f"{name}.txt")}
-    assert not lists.read_retired(HERE / "retired.txt") - listed
 
 
 @pytest.mark.parametrize(
