@@ -68,6 +68,9 @@ impl RegionVersion {
     pub const SEALED_NODE_KEYS: Self = Self(19);
     /// An outside authority certifies only the principals that were created for one.
     pub const OUTSIDE_PRINCIPALS: Self = Self(19);
+    /// The oldest version at which a Region serves calls. Only the code that reads and replays stored
+    /// data tells earlier versions apart.
+    pub const OLDEST_SERVED: Self = Self(18);
     /// The newest version that this build can run.
     pub const NEWEST: Self = Self::SEALED_NODE_KEYS;
 
@@ -82,6 +85,12 @@ impl RegionVersion {
     #[must_use]
     pub const fn number(self) -> u8 {
         self.0
+    }
+
+    /// Returns whether a Region or a link of this version is paused until an upgrade is finalized.
+    #[must_use]
+    pub const fn is_paused(self) -> bool {
+        self.0 < Self::OLDEST_SERVED.0
     }
 
     /// Returns the version before this one.

@@ -231,7 +231,7 @@ impl Cluster {
                 plan.clocks.iter().map(|(_, error_ms)| *error_ms),
             ),
             key_stores: SimStores::new(seed, world),
-            upgrade: plan.upgrade.then(|| Upgrade::shared(plan.clocks.len(), seed)),
+            upgrade: plan.upgrade.then(|| Upgrade::shared(plan.clocks.len())),
             seed,
             region,
             inter_region,

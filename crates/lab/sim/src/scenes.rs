@@ -149,8 +149,6 @@ pub enum Scene {
     StopDuringTransfer,
     /// All machines lose power, and the node with the longest log can open no connection.
     LongestLog,
-    /// Like `LongestLog`, in a Region whose version does not let nodes fetch a log.
-    LongestLogBeforeUpgrade,
     /// Like `LongestLog`, and the only other node that had the last change comes back with a stale
     /// disk.
     OnlyCopy,
@@ -215,7 +213,6 @@ impl Scene {
         Self::SilentSuccessor,
         Self::StopDuringTransfer,
         Self::LongestLog,
-        Self::LongestLogBeforeUpgrade,
         Self::OnlyCopy,
         Self::RetriedChanges,
         Self::FaultyStores,
@@ -282,7 +279,6 @@ impl Scene {
             Self::SilentSuccessor => "silent-successor",
             Self::StopDuringTransfer => "stop-during-transfer",
             Self::LongestLog => "longest-log",
-            Self::LongestLogBeforeUpgrade => "longest-log-before-upgrade",
             Self::OnlyCopy => "only-copy",
             Self::RetriedChanges => "retried-changes",
             Self::FaultyStores => "faulty-stores",
@@ -344,7 +340,6 @@ impl Scene {
                 Plan { deletions: Deletions::ClockAdvanced, ..plan }
             }
             Self::SlowLink => Plan { snapshots: SnapshotConfig::default(), ..plan },
-            Self::LongestLogBeforeUpgrade => Plan { upgrade: true, ..plan },
             _ => plan,
         }
     }
@@ -395,7 +390,7 @@ impl Scene {
             (Self::StopsWithWrongClock, _) => context.stops_with_a_wrong_clock().await,
             (Self::SilentSuccessor, _) => context.a_silent_successor().await,
             (Self::StopDuringTransfer, _) => context.a_stop_during_a_transfer().await,
-            (Self::LongestLog | Self::LongestLogBeforeUpgrade, _) => context.a_longest_log().await,
+            (Self::LongestLog, _) => context.a_longest_log().await,
             (Self::RetriedChanges, _) => context.retried_changes().await,
             (
                 Self::FaultyStores | Self::StoreLogins | Self::RevokedStores | Self::OrphanedKeys,

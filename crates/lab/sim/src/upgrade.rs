@@ -1,4 +1,4 @@
-//! Regions of mixed versions (`--upgrade`). A Region starts at an earlier Region version, on old
+//! Regions of mixed versions (`--upgrade`). A Region starts at the previous Region version, on old
 //! binaries. An operator restarts its nodes on the new binary and back, and tries to finalize.
 
 mod certificates;
@@ -23,13 +23,15 @@ pub use certificates::holder_of;
 pub use edge::Edge;
 pub use operator::Course;
 
+/// The version that a Region starts at, which is the newest one of the old binary.
+pub const OLD_VERSION: RegionVersion = RegionVersion::OLDEST_SERVED;
 /// The most violations that are kept for one Region.
 const VIOLATIONS_MAX: usize = 5;
 
 /// The binary that is installed on a machine.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Binary {
-    /// The release of the Region's first version, as [`Edge`] models it.
+    /// The release of [`OLD_VERSION`], as [`Edge`] models it.
     Old,
     /// This build.
     New,
@@ -51,8 +53,6 @@ pub type SharedUpgrade = Arc<Mutex<Upgrade>>;
 /// What is known about the upgrade of a Region.
 #[derive(Debug, Default)]
 pub struct Upgrade {
-    /// The version that the Region starts at, which is the newest one of the old binary.
-    pub from: RegionVersion,
     /// The binary of each machine, and how often it has changed.
     binaries: Vec<(Binary, u32)>,
     /// The nodes that have ever started on the new binary.
@@ -78,20 +78,11 @@ pub struct Upgrade {
 }
 
 impl Upgrade {
-    /// Returns the upgrade of a Region whose machines all have the old binary. The seed decides
-    /// which release that is.
+    /// Returns the upgrade of a Region whose machines all have the old binary.
     #[must_use]
-    pub fn shared(machines: usize, seed: u64) -> SharedUpgrade {
-        let from = match seed % 6 {
-            0 => RegionVersion::OLDEST,
-            1 => RegionVersion::CERTIFICATE_FAMILIES,
-            2 => RegionVersion::GUARDS,
-            3 => RegionVersion::SAFE_RETRIES,
-            4 => RegionVersion::RECOVERY_KEYS,
-            _ => RegionVersion::WEB_IDENTITY,
-        };
+    pub fn shared(machines: usize) -> SharedUpgrade {
         let binaries = vec![(Binary::Old, 0); machines];
-        Arc::new(Mutex::new(Self { from, binaries, ..Self::default() }))
+        Arc::new(Mutex::new(Self { binaries, ..Self::default() }))
     }
 
     /// Returns the binary of machine `index`.
@@ -141,7 +132,7 @@ impl Cluster {
     pub fn newest_version(&self, index: usize) -> RegionVersion {
         let upgrade = self.upgrade.as_ref().map(|upgrade| upgrade.lock());
         let old = upgrade.filter(|upgrade| upgrade.binary(index) == Binary::Old);
-        old.map_or(RegionVersion::NEWEST, |upgrade| upgrade.from)
+        old.map_or(RegionVersion::NEWEST, |_| OLD_VERSION)
     }
 
     /// Adds what happened in the Region's upgrade to the results of the run.

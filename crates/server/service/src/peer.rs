@@ -3,10 +3,11 @@
 use std::sync::Weak;
 use std::time::Duration;
 
+use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KmsError, NodeId, PeerRole};
 use keyward_raft::NodeEnv;
 use keyward_raft::{AppHandler, BoxFuture};
-use keyward_state::codec;
+use keyward_state::{RegionVersion, codec};
 
 use crate::host::leader::LeaderCommands;
 use crate::kms::Kms;
@@ -173,9 +174,11 @@ impl<E: NodeEnv> AppHandler for PeerMessageHandler<E> {
         Box::pin(async move {
             let request = codec::decode(&body).map_err(|e| e.to_string())?;
             let kms = self.0.upgrade().ok_or("the node has stopped")?;
-            kms.handle_peer_request((from, role), request)
-                .await
-                .map(|response| codec::encode_with_details(kms.node().state().version(), &response))
+            let response = kms.handle_peer_request((from, role), request).await?;
+            if matches!(response, AppResponse::Faults(_)) && on(Bug::NewFormatBeforeFinalizing) {
+                return Ok(codec::encode_for(RegionVersion::NEWEST, &response).unwrap_or_default());
+            }
+            Ok(codec::encode_with_details(kms.node().state().version(), &response))
         })
     }
 }

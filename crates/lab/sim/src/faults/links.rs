@@ -124,22 +124,13 @@ pub async fn break_links(sim: &Arc<Simulation>, mut rng: SimRng) {
 }
 
 /// Checks that the others serve after a start of all nodes, while `faulty` can open no connection.
-/// Before Region version 5 they cannot fetch its log. If that is the longest one, an operator must
-/// stop it (`docs/internals/tested-faults.md`).
 pub(crate) async fn must_serve_after_cold_start(
     sim: &Arc<Simulation>,
     faulty: usize,
     fault: impl Fn() -> String,
 ) {
-    let (cluster, healthy) = (&sim.cluster, sim.cluster.others(faulty));
+    let healthy = sim.cluster.others(faulty);
     sleep(SERVES_WITHIN).await;
-    let is_old = cluster.upgrade.as_ref().is_some_and(|old| old.lock().finalized_at.is_none());
-    let last_log = |index: usize| Some(cluster.running(index)?.kms.node().status().last_log);
-    let is_shorter = |index: &usize| (Some(0)..last_log(faulty)).contains(&last_log(*index));
-    if is_old && healthy.iter().all(is_shorter) {
-        cluster.kill(faulty, CrashKind::Kill);
-        sleep(SERVES_WITHIN).await;
-    }
     must_serve_now(sim, &healthy, healthy.len(), fault).await;
 }
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_commands::{Health, Verdict, judge};
-use keyward_model::{ErrorCode, KmsError, NodeId, RegionVersion};
+use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::NotServing;
 use keyward_server_grpc::status_response;
 use parking_lot::Mutex;
@@ -93,25 +93,12 @@ pub async fn must_report_missing_time(sim: Arc<Simulation>, index: usize) {
     }
 }
 
-/// Whether Region time is behind the clocks, in a version in which only a new leader catches up.
-fn time_needs_new_leader(sim: &Simulation) -> bool {
-    let mut nodes = sim.cluster.machines().filter_map(|index| sim.cluster.running(index));
-    nodes.any(|it| {
-        it.kms.node().time_lead_ms() < 0 && it.kms.node().state().version() < RegionVersion::JOURNAL
-    })
-}
-
 /// Waits until the check passes. No fault may be left.
 pub async fn must_recover(sim: &Arc<Simulation>) {
     // After a power cut, healing leaves the clocks that stood still.
     sim.cluster.machines().for_each(|machine| sim.cluster.wall_clocks.set_offset(machine, 0));
     let end = sim.cluster.world.now() + RECOVERS_WITHIN;
-    let mut may_restart = true;
     loop {
-        if may_restart && time_needs_new_leader(sim) {
-            may_restart = false;
-            crate::final_checks::restart_all(sim).await;
-        }
         match check(sim, sim.cluster.members()[0]).await {
             Some((Verdict { health: Health::Healthy, .. }, _)) => return,
             last if sim.cluster.world.now() > end => {

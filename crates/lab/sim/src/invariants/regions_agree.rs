@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyward_model::{KeyId, KeyMaterialId, KeyState, PrincipalArn, Region, RegionVersion};
+use keyward_model::{KeyId, KeyMaterialId, KeyState, PrincipalArn, Region};
 use keyward_state::{
     DisableCount, ForeignPrincipal, HistoryId, Key, OutsideAuthority, ReplicationState, State,
 };
@@ -19,8 +19,6 @@ struct RegionalKey<'a> {
     region: &'a Region,
     here: &'a ReplicationState,
     key: &'a Key,
-    /// Whether the Region's version prefers the latest material to the one that the primary names.
-    keeps_latest: bool,
 }
 
 impl RegionalKey<'_> {
@@ -80,8 +78,7 @@ fn keys(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     for (region, state) in states {
         for row in state.multi_region_keys() {
             if let (Some(here), Some(key)) = (&row.replication, state.key(&row.key)) {
-                let keeps_latest = state.version() >= RegionVersion::HISTORIES;
-                let copy = RegionalKey { region, here, key, keeps_latest };
+                let copy = RegionalKey { region, here, key };
                 keys.entry(row.key).or_default().push(copy);
             }
         }
@@ -163,8 +160,6 @@ fn came_back(
 
 fn difference(copies: &[RegionalKey<'_>]) -> Option<String> {
     let first = copies.first()?;
-    // After a promotion, an old version can go back to older material, and a new one never does.
-    let is_mixed = copies.iter().any(|one| one.keeps_latest != first.keeps_latest);
     let current = |one: &RegionalKey<'_>| one.key.current_material().id;
     for one in copies {
         let name = one.region;
@@ -174,7 +169,7 @@ fn difference(copies: &[RegionalKey<'_>]) -> Option<String> {
         let differs = [
             (one.here.version != first.here.version, "version"),
             (one.here.related != first.here.related, "related Regions"),
-            (!is_mixed && current(one) != current(first), "current material"),
+            (current(one) != current(first), "current material"),
             (one.key.rotation != first.key.rotation, "rotation"),
             (one.materials() != first.materials(), "materials"),
         ];

@@ -6,18 +6,18 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_model::Region;
-use keyward_state::{RegionVersion, State, Store, Table, codec};
+use keyward_state::{State, Store, Table, codec};
 
 use super::POLL_INTERVAL;
 use crate::cluster::{Cluster, CrashKind};
-use crate::upgrade::{SharedUpgrade, holder_of};
+use crate::upgrade::{OLD_VERSION, SharedUpgrade, holder_of};
 
 /// The pause between two checks of all rows.
 const ROWS_INTERVAL: Duration = Duration::from_millis(500);
 
-/// Describes a row of machine `index` that a binary of version `old` cannot read, if there is one.
+/// Describes a row of machine `index` that the old binary cannot read, if there is one.
 #[must_use]
-pub fn new_row(cluster: &Cluster, index: usize, old: RegionVersion) -> Option<String> {
+pub fn new_row(cluster: &Cluster, index: usize) -> Option<String> {
     let (state, log) = (cluster.state_store(index), cluster.log_store(index));
     // Sealed tokens have no schema.
     let in_state = Table::STATE.into_iter().filter(|table| *table != Table::Tokens);
@@ -25,7 +25,7 @@ pub fn new_row(cluster: &Cluster, index: usize, old: RegionVersion) -> Option<St
     let (_, table) = tables.find(|(store, table)| {
         let mut found = false;
         let scanned = store.scan(*table, &mut |_, row| {
-            found |= codec::version_of(row) > old;
+            found |= codec::version_of(row) > OLD_VERSION;
             Ok(())
         });
         scanned.is_ok() && found
@@ -38,8 +38,7 @@ pub fn check_rows(cluster: &Cluster, upgrade: &SharedUpgrade) {
     if upgrade.lock().allows_new_formats() {
         return;
     }
-    let old = upgrade.lock().from;
-    if let Some(row) = cluster.machines().find_map(|index| new_row(cluster, index, old)) {
+    if let Some(row) = cluster.machines().find_map(|index| new_row(cluster, index)) {
         upgrade.lock().add_violation(format!("A NEW FORMAT BEFORE FINALIZING: {row}"));
     }
 }
@@ -54,7 +53,7 @@ fn check_node(cluster: &Arc<Cluster>, upgrade: &SharedUpgrade, index: usize) {
         cluster.restart_soon(index, CrashKind::Kill);
     }
     let mut upgrade = upgrade.lock();
-    if state.version() <= upgrade.from {
+    if state.version() <= OLD_VERSION {
         if upgrade.finalized_at.is_some_and(|at| at <= state.applied) {
             upgrade.add_violation(format!("THE VERSION DECREASES on node {id}"));
         }
@@ -86,7 +85,7 @@ pub async fn watch(cluster: Arc<Cluster>, upgrade: SharedUpgrade) {
 }
 
 /// Describes each link that has the wrong version, or has not delivered the certificates of the
-/// other Region's holder. They have families exactly if the link's version does.
+/// other Region's holder.
 #[must_use]
 pub fn link_differences(
     clusters: &[Arc<Cluster>],
@@ -105,25 +104,17 @@ pub fn link_differences(
                     "the link of {region} to {home} has {version:?} instead of version {expected}"
                 ));
             }
-            let certificates = |state: &State, with_families: bool| {
+            let certificates = |state: &State| {
                 let holder = state.principal_of(&at_home.region_id(), &holder_of(home))?;
                 let mut certificates = holder.certificates.clone();
-                if !with_families {
-                    certificates.values_mut().for_each(|record| record.family = None);
-                }
-                if expected < RegionVersion::GUARDS {
-                    for record in certificates.values_mut() {
-                        (record.lifetime_seconds, record.superseded) = (None, false);
-                    }
-                }
                 // The home Region removes spare records, and the others then supersede them.
                 let kept = at_home.principal(&holder.arn).map(|own| &own.certificates)?;
                 certificates
                     .retain(|serial, record| !record.superseded || kept.contains_key(serial));
                 Some(certificates)
             };
-            let sent = certificates(at_home, expected >= RegionVersion::CERTIFICATE_FAMILIES);
-            let received = certificates(state, true);
+            let sent = certificates(at_home);
+            let received = certificates(state);
             if has_all_certificates && sent != received {
                 let what = format!("certificates of {home}: {sent:?}, in {region} {received:?}");
                 differences.push(what);

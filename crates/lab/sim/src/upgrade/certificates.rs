@@ -1,15 +1,12 @@
-//! Certificates that are issued, renewed and revoked during an upgrade. Their commands and rows
-//! differ between the Region versions.
+//! Certificates that are issued, renewed and revoked during an upgrade.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_authority::Issuer;
-use keyward_env::sabotage::{Bug, on};
 use keyward_model::{PrincipalArn, Region, Timestamp};
 use keyward_service::Caller;
-use keyward_state::RegionVersion;
 
 use super::UpgradedRegion;
 use crate::cluster::{access_caller, fixed_signing_request, operator};
@@ -31,7 +28,7 @@ pub fn holder_of(region: &Region) -> PrincipalArn {
 struct Certificate {
     serial: Vec<u8>,
     not_after: Timestamp,
-    /// The first certificate that is certain to be in the same family.
+    /// The first certificate of its family.
     family: Vec<u8>,
 }
 
@@ -57,11 +54,6 @@ impl UpgradedRegion {
                 held = Held { restores, ..Held::default() };
             }
             let index = rng.pick(&self.cluster.members());
-            // The code behind the edge of an old binary has the bug too, but no release does.
-            let is_old = self.cluster.newest_version(index) < RegionVersion::NEWEST;
-            if is_old && on(Bug::NewFormatBeforeFinalizing) {
-                continue;
-            }
             let recent = held.certificates.iter().rev().nth(rng.index(3)).cloned();
             let changed = match (recent, rng.below(100)) {
                 (Some(recent), 0..=54) => self.renew(index, recent, &mut held).await,
@@ -99,14 +91,13 @@ impl UpgradedRegion {
         let (arn, request) = (holder_of(self.cluster.region()), fixed_signing_request()?);
         let caller = Arc::new(Caller::new(arn, last.serial, last.not_after, Issuer::Own));
         let renewed = self.cluster.operate(index, |kms| async move {
-            let has_families = kms.node().state().version() >= RegionVersion::CERTIFICATE_FAMILIES;
             let valid = Duration::from_secs(u64::from(VALID_DAYS) * 86_400);
             let (issued, _) = kms
                 .operate("RenewCertificate", &caller, TIMEOUT, |call| {
                     kms.certificates.renew_certificate(call, &request, valid)
                 })
                 .await?;
-            Ok((issued, has_families))
+            Ok(issued)
         });
         let renewed = renewed.await;
         let mut upgrade = self.upgrade.lock();
@@ -116,9 +107,8 @@ impl UpgradedRegion {
                 upgrade.add_violation(format!("A REVOKED FAMILY IS RENEWED on machine {index}"));
             }
         }
-        let (issued, has_families) = renewed?;
-        let family = if has_families { last.family } else { issued.serial.clone() };
-        let (serial, not_after) = (issued.serial, issued.not_after);
+        let issued = renewed?;
+        let (serial, not_after, family) = (issued.serial, issued.not_after, last.family);
         held.certificates.push(Certificate { serial, not_after, family });
         Ok(())
     }

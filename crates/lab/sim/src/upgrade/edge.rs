@@ -9,7 +9,7 @@ use keyward_raft::{BasicNode, BoxFuture, Transport, TransportError};
 use keyward_regions::RegionTransport;
 use keyward_state::{PeerRegion, RegionVersion, codec};
 
-use super::{Binary, SharedUpgrade};
+use super::{Binary, OLD_VERSION, SharedUpgrade};
 use crate::cluster::{Cluster, Rejection};
 use crate::invariants::versions::new_row;
 use crate::network::RequestHandler;
@@ -40,8 +40,6 @@ pub struct Edge(Option<Filter>);
 struct Filter {
     upgrade: SharedUpgrade,
     binary: Binary,
-    /// The newest version of the old binary.
-    old: RegionVersion,
     node: NodeId,
 }
 
@@ -49,7 +47,7 @@ impl Filter {
     /// Checks a message that leaves the process.
     fn check_sent(&self, version: RegionVersion, what: &str) {
         let mut upgrade = self.upgrade.lock();
-        if version > self.old && !upgrade.allows_new_formats() {
+        if version > OLD_VERSION && !upgrade.allows_new_formats() {
             let node = self.node;
             upgrade.add_violation(format!("A NEW FORMAT BEFORE FINALIZING: {what} of node {node}"));
         }
@@ -57,13 +55,12 @@ impl Filter {
 
     /// Returns the binary's error if it cannot read a message that arrives.
     fn rejection(&self, version: RegionVersion) -> Option<String> {
-        let rejects = version > self.old && self.binary == Binary::Old;
+        let rejects = version > OLD_VERSION && self.binary == Binary::Old;
         self.upgrade.lock().counters.new_records_rejected += u64::from(rejects);
         rejects.then(|| {
             format!(
-                "the record has schema {version}, and this build knows schemas 1 to {}: start a \
-                 newer keyward",
-                self.old
+                "the record has schema {version}, and this build knows schemas 1 to {OLD_VERSION}: \
+                 start a newer keyward"
             )
         })
     }
@@ -74,8 +71,7 @@ impl Edge {
     /// on new rows, and the operator then installs the new one.
     pub fn start(cluster: &Cluster, index: usize) -> Result<Self, Rejection> {
         let Some(shared) = &cluster.upgrade else { return Ok(Self(None)) };
-        let old = shared.lock().from;
-        let (node, row) = (cluster.id(index), new_row(cluster, index, old));
+        let (node, row) = (cluster.id(index), new_row(cluster, index));
         let mut upgrade = shared.lock();
         let binary = upgrade.binary(index);
         match (binary, row) {
@@ -90,7 +86,7 @@ impl Edge {
                 return Err(Rejection::NewerSchema);
             }
         }
-        Ok(Self(Some(Filter { upgrade: Arc::clone(shared), binary, old, node })))
+        Ok(Self(Some(Filter { upgrade: Arc::clone(shared), binary, node })))
     }
 
     /// Puts the edge in front of the handler of other nodes' requests.
@@ -107,7 +103,7 @@ impl Edge {
                 if response.get(1) != Some(&VERSIONS_RESPONSE) {
                     filter.check_sent(version_of_message(&response, APP_RESPONSE), "a response");
                 } else if filter.binary == Binary::Old {
-                    response[2] = filter.old.number();
+                    response[2] = OLD_VERSION.number();
                 }
                 Some(response)
             })
@@ -164,11 +160,6 @@ impl Transport for Behind<dyn Transport> {
         Box::pin(async move {
             if request.get(1) != Some(&VERSIONS_REQUEST) {
                 self.filter.check_sent(version_of_message(&request, APP_REQUEST), "a request");
-            } else if self.filter.binary == Binary::Old && self.filter.old == RegionVersion::OLDEST
-            {
-                // A leader of 0.1.0 adds a node without asking for its version.
-                let newest = RegionVersion::NEWEST.number();
-                return Ok(vec![newest, VERSIONS_RESPONSE, newest]);
             }
             let mut response = self.inner.call(target, &node, request, timeout).await?;
             if self.filter.rejection(version_of_message(&response, APP_RESPONSE)).is_some() {

@@ -110,7 +110,7 @@ impl UpgradedRegion {
     /// Calls a random node to finalize. Unless `may_succeed`, does so only while a member is old.
     /// Otherwise another node sometimes goes back during the call.
     async fn try_finalizing(&self, rng: &mut SimRng, may_succeed: bool) {
-        // An old binary does not have the call.
+        // The code behind the edge of an old binary would take itself for new.
         let new = self.machines_with(Binary::New, self.cluster.members());
         if new.is_empty() {
             return;
