@@ -14,7 +14,7 @@ from xdist.scheduler import LoadScopeScheduling
 pytest.register_assert_rewrite("support", "s3_support", "console_support", "parity")
 
 from support import ROOT, ignore_aws_configuration
-from tiers.selection import LAST_RELEASE, RELEASED, python_tier
+from tiers.selection import RELEASED, python_tier
 
 PARITY = "clients/parity/"
 # Each of these tests has Regions of its own, and together they would keep one worker longer than all others.
@@ -41,8 +41,6 @@ def pytest_collection_modifyitems(items):
         commit = parameters.get("commit")
         # The long tier opens and restores the data of unreleased commits, and leaves their other tests.
         if commit and commit not in RELEASED and not item.get_closest_marker("opens"):
-            item.add_marker("integration")
-        if "release" in item.fixturenames and parameters.get("release") != LAST_RELEASE:
             item.add_marker("integration")
         item.add_marker(python_tier(item.nodeid, {marker.name for marker in item.iter_markers()}))
     # The parity table needs the calls of all other tests of its directory.

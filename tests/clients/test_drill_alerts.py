@@ -67,7 +67,7 @@ def record(binary, name, directory):
         command = [binary, "drill", "run", name, "--report", directory / "report"]
         command += ["--port-base", str(ports.getsockname()[1] + 1)]
         if name == "rolling-upgrade":
-            command += ["--old-binary", f"{run(ROOT / 'tests/upgrade/build-release.sh', '76fa964').strip()}/keyward"]
+            command += ["--old-binary", f"{run(ROOT / 'tests/upgrade/build-release.sh', 'f130d28e').strip()}/keyward"]
         with subprocess.Popen(command, env={"TMPDIR": directory}, stdout=subprocess.PIPE, text=True) as drill:
             while drill.poll() is None:
                 # The drill removes its directory at the end.

@@ -179,21 +179,3 @@ def test_the_backend_of_terraform(user, call, tmp_path, name):
         call(program(name), *words.split())
     assert call(program(name), "output", "-raw", "a") == "secret"
     assert user.names(bucket) == [key] and user.head(bucket, key)["ServerSideEncryption"] == "AES256"
-
-
-def test_the_first_release_reads_aes256_as_the_managed_key(user, bucket, tmp_path):
-    built = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", "ac50cd6"], text=True)
-    old = pathlib.Path(built.strip()) / "keyward-s3"
-    user.put(bucket, body=LARGE)
-    config = shutil.copytree(user.regions.data / "s3", tmp_path / "s3") / REGION / "keyward-s3.toml"
-    config.write_text(re.sub(r"(?m)^listen = .*", 'listen = "127.0.0.1:0"', config.read_text()))
-    with subprocess.Popen([old, "--config", config], stdout=subprocess.PIPE, text=True) as server:
-        try:
-            reader = User(user.regions, user.credentials)
-            reader.env = user.env | {"AWS_ENDPOINT_URL_S3": server.stdout.readline().split()[-1]}
-            assert reader.get(bucket) == LARGE
-            stored_before, stored_now = reader.head(bucket), reader.put(bucket, "b")
-        finally:
-            server.kill()
-    managed = User(user.regions).kms.describe_key(KeyId="alias/aws/s3")["KeyMetadata"]["Arn"]
-    assert stored_before["SSEKMSKeyId"] == stored_now["SSEKMSKeyId"] == managed

@@ -333,9 +333,8 @@ def test_a_region_that_0_9_0_has_left_in_the_future_gets_out(binary):
 
         regions.binary = binary
         regions.restart()
+        wait_until(lambda: site.works("cluster upgrade finalize --yes"))
         wait_until(lambda: succeeds(lambda: kms.encrypt(KeyId=key, Plaintext=b"served at once")))
-        assert "ahead of" in site.fails(CHECK, status=None)
-        site("cluster upgrade finalize --yes")
         assert round(site("cluster reset-time")["SetBackSeconds"] / 3600) == 2
         until_ahead(site, 0)
         wait_until(lambda: site.works(CHECK))

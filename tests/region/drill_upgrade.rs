@@ -52,9 +52,9 @@ async fn with_equal_binaries_finalizing_has_nothing_to_do() {
 fn invalid_binaries_are_rejected_before_anything_starts() {
     let dir = tempfile::tempdir().expect("a directory");
     let path = |name: &str| dir.path().join(name).display().to_string();
-    // A script that prints a version, and the same help for every command.
-    let script = |name: &str, version: &str, help: &str, mode: u32| {
-        let code = format!("#!/bin/sh\n[ $1 = --version ] && echo {version} || echo {help}\n");
+    // A script that prints a version.
+    let script = |name: &str, version: &str, mode: u32| {
+        let code = format!("#!/bin/sh\necho {version}\n");
         std::fs::write(path(name), code).expect("written");
         std::fs::set_permissions(path(name), PermissionsExt::from_mode(mode)).expect("a mode");
         path(name)
@@ -62,11 +62,11 @@ fn invalid_binaries_are_rejected_before_anything_starts() {
     let cases = [
         (path("missing"), "cannot be found"),
         (path(""), "is not a file"),
-        (script("plain", "keyward 0.1.0", "", 0o644), "is not executable\n  next: chmod +x"),
-        (script("other", "other 1.0.0", "", 0o755), "is not Keyward"),
-        (script("early", "keyward 0.1.0", "", 0o755), "is older than the release 0.1.0"),
-        (script("late", "keyward 10.0.0", "--isolated-nodes", 0o755), "is newer than the new"),
-        (script("wrapper", "keyward 0.1.0", "--isolated-nodes", 0o755), "is a script"),
+        (script("plain", "keyward 0.20.0", 0o644), "is not executable\n  next: chmod +x"),
+        (script("other", "other 1.0.0", 0o755), "is not Keyward"),
+        (script("early", "keyward 0.19.0", 0o755), "is older than the release 0.20.0"),
+        (script("late", "keyward 10.0.0", 0o755), "is newer than the new"),
+        (script("wrapper", "keyward 0.20.0", 0o755), "is a script"),
     ];
     let rejects = |drill: &str, options: &[&str], expected: &str| {
         let report = dir.path().join("report");

@@ -135,6 +135,30 @@ class Node:
         self.launch()
         self.wait_until_serving()
 
+    def wait_until_paused(self) -> None:
+        assert self.server
+        self.server.wait_until(lambda: "is paused" in self.run("principal", "list").stderr)
+
+    def finalize(self) -> None:
+        self.approved("cluster", "upgrade", "finalize", "--yes")
+
+    def resume(self) -> None:
+        """Finalizes the upgrade if the launched node is paused, and waits until it serves."""
+        assert self.server
+
+        def serves() -> bool:
+            result = self.run("principal", "list")
+            if "is paused" in result.stderr:
+                self.finalize()
+            return result.returncode == 0
+
+        self.server.wait_until(serves)
+
+    def open(self) -> None:
+        """Starts the node on stored data of any version."""
+        self.launch()
+        self.resume()
+
     def stop(self) -> None:
         assert self.server
         self.server.stop()
@@ -179,6 +203,13 @@ class Deployment:
             node.launch()
         for node in self.nodes.values():
             node.wait_until_serving()
+
+    def open(self) -> None:
+        """Starts the nodes on stored data of any version, and finalizes the Regions that are paused."""
+        for node in self.nodes.values():
+            node.launch()
+        for node in self.nodes.values():
+            node.resume()
 
     def stop(self) -> None:
         for node in self.nodes.values():

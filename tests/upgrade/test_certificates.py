@@ -112,7 +112,7 @@ def region(request):
         initialize(node)
     original = shutil.copy(node.directory / "ca.pem", node.deployment.directory / "original.pem")
     if request.param != "new":
-        node.deployment.start()
+        node.deployment.open()
         node.deployment.link()
     return node, original
 
@@ -134,9 +134,6 @@ def test_every_ca_file_and_every_caller_outlives_five_removals(region):
         assert "keyward cluster ca --out" in remove_a_node(node)
         files.append(save_authority(node, f"{removal}.pem"))
         callers.append(create_caller(node, f"caller-{removal}"))
-        # Removals before and after finalizing are alike.
-        if removal == 2 and node("cluster", "upgrade", "status")["UpgradePending"]:
-            node.approved("cluster", "upgrade", "finalize", "--yes")
     assert len({file.read_text() for file in files[1:]}) == REMOVALS + 1
     presented = run(node, "openssl", "s_client", "-connect", node.address, "-showcerts").stdout
     assert REMOVALS < presented.count("BEGIN CERTIFICATE") <= JAVA_CHAIN_MAX

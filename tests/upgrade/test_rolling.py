@@ -1,4 +1,4 @@
-"""Upgrades from the released versions, with the real binaries. rolling_load.py says which calls may fail."""
+"""Upgrades from the last release, with the real binaries. rolling_load.py says which calls may fail."""
 
 import base64
 import contextlib
@@ -14,26 +14,17 @@ from rolling_load import Load
 from rolling_region import Binary, Identity, Node, Region, user_arn
 from rolling_workloads import Workloads, accepts, rejects
 from support import OTHER_REGION, REGION, ROOT, reserve_ports, wait_until
+from tiers.selection import LAST_RELEASE
 
-# The Region version of each release. A test starts from the first release, unless it has `each_release`.
-RELEASES = {"ac50cd6": 3, "b3a7e88": 9, "76fa964": 17, "f130d28e": 18}
-OLD_VERSION, NEW_VERSION = RELEASES["ac50cd6"], 19
-# The old binary names the first record that it cannot read, and each has the lowest schema that holds its value.
-LATER_SCHEMAS = "|".join(map(str, range(OLD_VERSION + 1, NEW_VERSION + 1)))
-SCHEMA_ERROR = re.compile(f"the record has schema ({LATER_SCHEMAS}), and this build knows schemas 1 to {OLD_VERSION}")
+OLD_VERSION, NEW_VERSION = 18, 19
+LATER_DATA = f"has Region version {NEW_VERSION}"
 FINALIZE = ["cluster", "upgrade", "finalize", "--yes"]
 
-each_release = pytest.mark.parametrize("release", RELEASES)
 
 
 @pytest.fixture
-def release():
-    return "ac50cd6"
-
-
-@pytest.fixture
-def old(release):
-    directory = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", release], text=True)
+def old():
+    directory = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", LAST_RELEASE], text=True)
     return Binary("old", pathlib.Path(directory.strip()) / "keyward")
 
 
@@ -79,12 +70,6 @@ def assert_audit_is_intact(region, binary):
     assert {row["Node"]: row["Status"] for row in rows} == {node.id: "intact" for node in region.nodes}
 
 
-def assert_needs_finalizing(region, new):
-    error = new.fails("principal", "certificates", region.app_arn, *region.connection())
-    assert error["Code"] == "UnsupportedOperationException"
-    assert "keyward cluster upgrade finalize" in error["Message"]
-
-
 def encrypt_with_new_key(region):
     """Returns a check that a server decrypts a ciphertext of a new key."""
     with contextlib.closing(GrpcClient(region.servers()[0], region.app)) as client:
@@ -120,9 +105,8 @@ class RenewedPrincipal:
 class Upgrade:
     """The steps of one Region's upgrade. Under each kind of leader, the workloads of both Regions complete a round."""
 
-    def __init__(self, load, region, other, old, new, old_version):
+    def __init__(self, load, region, other, old, new):
         self.load, self.region, self.other, self.old, self.new = load, region, other, old, new
-        self.old_version = old_version
 
     def run(self):
         region, old, new = self.region, self.old, self.new
@@ -175,11 +159,9 @@ class Upgrade:
         region, old, new = self.region, self.old, self.new
         self.load.step(f"{region.name}: all nodes are new, and nothing is finalized")
         self.load.wait_for_rounds()
-        assert_version(region, new, self.old_version)
-        assert region.operate(new, "cluster", "status")["UpgradePending"] is (self.old_version < NEW_VERSION)
-        wait_for_link_version(region, new, self.old_version)
-        if self.old_version == OLD_VERSION:
-            assert_needs_finalizing(region, new)
+        assert_version(region, new, OLD_VERSION)
+        assert region.operate(new, "cluster", "status")["UpgradePending"] 
+        wait_for_link_version(region, new, OLD_VERSION)
         self.load.keep(region, accepts(GrpcClient, RenewedPrincipal(region, new).renewed))
 
         backup = region.directory / "unfinalized.snapshot"
@@ -190,7 +172,7 @@ class Upgrade:
     def finalize(self):
         region, new = self.region, self.new
         self.load.step(f"{region.name}: finalize")
-        assert_version(region, new, self.old_version)
+        assert_version(region, new, OLD_VERSION)
         for _ in range(2):
             status = region.operate(new, *FINALIZE)
             assert (status["RegionVersion"], status["UpgradePending"]) == (NEW_VERSION, False)
@@ -221,8 +203,7 @@ class Upgrade:
             self.load.keep(each, accepts(GrpcClient, principal.second))
 
 
-@each_release
-def test_linked_regions_go_forward_back_and_forward_under_load(create_region, old, new, release):
+def test_linked_regions_go_forward_back_and_forward_under_load(create_region, old, new):
     early, late = create_region(old, 3, REGION), create_region(old, 3, OTHER_REGION)
     early.link(old, late)
     with Load() as load:
@@ -230,8 +211,8 @@ def test_linked_regions_go_forward_back_and_forward_under_load(create_region, ol
             workloads.start()
         load.wait_for_rounds()
 
-        for region, other, link_version in [(early, late, RELEASES[release]), (late, early, NEW_VERSION)]:
-            upgrade = Upgrade(load, region, other, old, new, RELEASES[release])
+        for region, other, link_version in [(early, late, OLD_VERSION), (late, early, NEW_VERSION)]:
+            upgrade = Upgrade(load, region, other, old, new)
             upgrade.run()
             wait_for_link_version(region, new, link_version)
             upgrade.check_that_revoking_ends_a_family()
@@ -244,8 +225,7 @@ def test_linked_regions_go_forward_back_and_forward_under_load(create_region, ol
             assert_audit_is_intact(region, new)
 
 
-@each_release
-def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, new, release):
+def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, new):
     region, [leader] = upgraded, upgraded.nodes
     decrypts, principal = encrypt_with_new_key(region), RenewedPrincipal(region, new)
     # The log of a restored Region begins after the backup, so only a Raft snapshot can give a node the rows.
@@ -255,7 +235,7 @@ def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, n
     leader.data.rename(leader.directory / "lost")
     leader.id = new.succeeds("snapshot", "restore", backup, "--config", leader.config)["NodeId"]
     leader.start(new)
-    assert_version(region, new, RELEASES[release])
+    assert_version(region, new, OLD_VERSION)
 
     joined = region.add_machine()
     region.join(old, joined, region.invite(new))
@@ -264,7 +244,6 @@ def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, n
     accepts(GrpcClient, principal.renewed)(joined.server)
 
 
-@each_release
 def test_a_node_that_joined_with_the_new_binary_can_go_back(upgraded, old, new):
     decrypts, joined = encrypt_with_new_key(upgraded), upgraded.add_machine()
     upgraded.join(new, joined, upgraded.invite(new))
@@ -272,6 +251,7 @@ def test_a_node_that_joined_with_the_new_binary_can_go_back(upgraded, old, new):
     decrypts(joined.server)
 
 
+@pytest.mark.integration
 def test_finalizing_is_rejected_while_a_node_is_old_or_down(create_region, old, new):
     region = create_region(old, 3)
     first, second, third = region.nodes
@@ -305,20 +285,16 @@ def test_finalizing_is_rejected_while_a_node_is_old_or_down(create_region, old, 
 
 
 @pytest.mark.parametrize("end", [Node.stop, Node.kill])
+@pytest.mark.integration
 def test_the_old_binary_does_not_start_on_finalized_data(upgraded, old, new, end):
     region, [node] = upgraded, upgraded.nodes
     decrypts, principal = encrypt_with_new_key(region), RenewedPrincipal(region, new)
     region.operate(new, *FINALIZE)
     end(node)
 
-    def files_outside_rocksdb():
-        # RocksDB rewrites its files whenever it opens them.
-        stores = {node.data / "log", node.data / "state"}
-        return {path: content for path, content in files_in(node.directory).items() if not stores & {*path.parents}}
-
-    before = files_outside_rocksdb()
-    assert SCHEMA_ERROR.search(old.fails("server", "--config", node.config)["Message"])
-    assert files_outside_rocksdb() == before
+    before = files_in(node.directory)
+    assert LATER_DATA in old.fails("server", "--config", node.config)["Message"]
+    assert files_in(node.directory) == before
 
     node.start(new)
     assert_version(region, new, NEW_VERSION)
@@ -327,13 +303,15 @@ def test_the_old_binary_does_not_start_on_finalized_data(upgraded, old, new, end
     assert_audit_is_intact(region, new)
 
 
+@pytest.mark.integration
 def test_the_old_binary_does_not_start_in_a_region_that_the_new_one_created(create_region, old, new):
     region = create_region(new, 1)
     assert_version(region, new, NEW_VERSION)
     region.nodes[0].stop()
-    assert SCHEMA_ERROR.search(old.fails("server", "--config", region.nodes[0].config)["Message"])
+    assert LATER_DATA in old.fails("server", "--config", region.nodes[0].config)["Message"]
 
 
+@pytest.mark.integration
 def test_an_old_node_cannot_join_a_finalized_region(upgraded, old, new):
     region = upgraded
     region.operate(new, *FINALIZE)
@@ -347,6 +325,7 @@ def test_an_old_node_cannot_join_a_finalized_region(upgraded, old, new):
     encrypt_with_new_key(region)(node.server)
 
 
+@pytest.mark.integration
 def test_the_old_binary_rejects_the_backup_of_a_finalized_region(upgraded, old, new):
     region, [node] = upgraded, upgraded.nodes
     decrypts, backup = encrypt_with_new_key(region), region.directory / "finalized.snapshot"
@@ -357,7 +336,7 @@ def test_the_old_binary_rejects_the_backup_of_a_finalized_region(upgraded, old, 
 
     before = files_in(node.directory)
     for command in ["verify", "restore"]:
-        assert "schema 17" in old.fails("snapshot", command, backup, "--config", node.config)["Message"]
+        assert f"schema {NEW_VERSION}" in old.fails("snapshot", command, backup, "--config", node.config)["Message"]
         assert files_in(node.directory) == before
 
     new.succeeds("snapshot", "restore", backup, "--config", node.config)
@@ -366,16 +345,7 @@ def test_the_old_binary_rejects_the_backup_of_a_finalized_region(upgraded, old, 
     decrypts(node.server)
 
 
-def test_the_new_command_line_explains_that_a_node_is_old(create_region, old, new):
-    region = create_region(old, 1)
-    status = region.operate(new, "cluster", "upgrade", "status")
-    assert (status["RegionVersion"], status["UpgradePending"]) == (OLD_VERSION, False)
-    assert [(row["Version"], row["NewestRegionVersion"]) for row in status["Nodes"]] == [("0.1.0", OLD_VERSION)]
-    assert "node 1 runs 0.1.0" in new.fails(*FINALIZE, *region.connection())["Message"]
-    error = new.fails("principal", "certificates", region.app_arn, *region.connection())
-    assert "upgrade" in f"{error['Message']} {error['Next']}", error
-
-
+@pytest.mark.integration
 def test_the_old_command_line_works_with_a_finalized_region(upgraded, old, new):
     region, app = upgraded, upgraded.connection("app")
     region.operate(new, *FINALIZE)

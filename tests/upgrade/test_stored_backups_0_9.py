@@ -7,22 +7,20 @@ import pytest
 from stored_objects import PLAINTEXT, user
 from stored_objects_0_9 import BACKUPS
 from support import REGION
-from test_stored_data import NEWEST_VERSION, VERSIONS, assert_same_files, empty, old
+from test_stored_data import NEWEST_VERSION, OLDEST_SERVED, assert_same_files, empty, old
 
 __all__ = ["empty", "old"]
 
 pytestmark = pytest.mark.parametrize("commit", ["b3a7e88"])
 
 
-@pytest.mark.parametrize("runs", [0, 1, 2], ids=["as-written", "continued", "continued-after-finalizing"])
-def test_the_store_restores(old, commit, runs):
+@pytest.mark.parametrize("runs", [0, 1, 2], ids=["as-written", "continued", "continued-twice"])
+def test_the_store_restores(old, runs):
     node, later = old.eu, []
     if runs:
-        node.start()
+        node.open()
         node.approved("principal", "create", user("dismissed"), "--kind", "user", "--out", "dismissed")
         for run in range(runs):
-            if run:
-                node.approved("cluster", "upgrade", "finalize", "--yes")
             later.append(node("key", "encrypt", node("key", "create")["KeyId"], "files/message")["CiphertextBlob"])
             if run == runs - 1:
                 node.approved("principal", "disable", user("dismissed"))
@@ -34,9 +32,9 @@ def test_the_store_restores(old, commit, runs):
     restored = node("backup", "restore", "--from", BACKUPS, "--refuse-losses", *options)
     assert restored["Verdict"] == "complete-until"
     assert restored["HistoriesMerged"] == restored["KeysKeptDisabled"] == []
-    old.start()
+    old.open()
     old.link()
-    assert node("cluster", "upgrade", "status")["RegionVersion"] == (NEWEST_VERSION if runs == 2 else VERSIONS[commit])
+    assert node("cluster", "upgrade", "status")["RegionVersion"] == (NEWEST_VERSION if runs else OLDEST_SERVED)
     assert_same_files(old)
     for blob in later:
         assert base64.b64decode(node("key", "decrypt", stdin=blob)["Plaintext"]).decode() == PLAINTEXT

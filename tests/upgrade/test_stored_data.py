@@ -13,7 +13,7 @@ from stored_calls import differences, error_code, load_calls
 from stored_future import set_region_schema, set_snapshot_schema
 from stored_objects import OPENED, PLAINTEXT, user
 from stored_regions import HOST, WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
-from support import ACCOUNT, REGION, reserve_ports, wait_until
+from support import OTHER_REGION, REGION, reserve_ports, wait_until
 
 FIXTURES = Path(__file__).with_name("fixtures")
 # The Region version at which each fixture opens.
@@ -39,6 +39,8 @@ VERSIONS = {
     "f130d28e": 18,
 }
 NEWEST_VERSION = 19
+# A Region of an earlier version is paused.
+OLDEST_SERVED = 18
 LATER_SCHEMA = 100
 
 each_fixture = pytest.mark.parametrize("commit", VERSIONS)
@@ -101,34 +103,42 @@ def assert_same_audit_trails(old):
         node.text("audit", "verify")
 
 
-def assert_waits_for_finalizing(old, commit):
-    is_pending = VERSIONS[commit] < NEWEST_VERSION
+def assert_version(old, version):
     for node in old.nodes.values():
         status = node("cluster", "upgrade", "status")
-        assert (status["RegionVersion"], status["UpgradePending"]) == (VERSIONS[commit], is_pending)
-    if not is_pending:
-        return
-    if VERSIONS[commit] in (13, 15, 16, 18):
-        # Versions 14, 16, 17 and 19 have no command of their own. Their tests are below, and in the service's crate.
-        return
-    # Each of these needs the next version.
-    command = {
-        3: ["principal", "certificates", user("revoked")],
-        4: ["quota", "budget", "reset", "--each-account"],
-        5: ["principal", "create", user("team:a/late"), "--kind", "user", "--out", "late"],
-        6: ["principal", "create", user("late"), "--kind", "backup", "--out", "late"],
-        7: ["oidc-provider", "create", "https://issuer.example", "--client-id", "a", "--account", ACCOUNT],
-        8: ["hsm", "register", "cluster-upgradetest", "--module", "/none.so", "--label", "t", "--account", ACCOUNT],
-        9: ["region", "dismiss-conflicts", "0"],
-        10: ["backup", "status"],
-        11: ["cluster", "retire", "1"],
-        12: ["fault", "add", "--hang"],
-        14: ["fault", "add", "--error", "ServiceUnavailable"],
-        17: ["backup", "adopt", "/backups"],
-    }
-    stderr = old.eu.run(*command[VERSIONS[commit]]).stderr
-    assert error_code(stderr) == "UnsupportedOperationException"
-    assert "keyward cluster upgrade finalize" in stderr
+        assert (status["RegionVersion"], status["UpgradePending"]) == (version, version < NEWEST_VERSION)
+
+
+def assert_is_paused(node):
+    """Starts a node, which must say everywhere that it is paused."""
+    checked = node.run("config", "check", "--config", node.config)
+    assert checked.returncode == 0 and "the node pauses" in checked.stderr
+    server = node.launch()
+    node.wait_until_paused()
+    for command in [["key", "list"], ["user", "list"], ["cluster", "invite"]]:
+        stderr = node.run(*command).stderr
+        assert error_code(stderr) == "UnsupportedOperationException"
+        assert "keyward cluster upgrade finalize" in stderr
+    checked = node.run("cluster", "status", "--check")
+    assert json.loads(checked.stdout)["Health"] == "not serving" and "is paused" in checked.stderr
+    assert "nodes of this release are paused" in node.run("diagnose").stdout
+    server.wait_until(lambda: "is paused" in server.output())
+
+
+def at_version(calls, version, old, commit):
+    """Returns the calls with the responses that they have once both Regions have this version."""
+    for call in calls:
+        # The links rise with their Regions.
+        for link in call.response["Links"] if call.arguments == ["region", "status"] else []:
+            if "LinkVersion" in link:
+                link["LinkVersion"] = version
+        # Versions 6 and 15 add managed policies, which nothing uses yet.
+        if call.arguments == ["policy", "list"] and VERSIONS[commit] < 15:
+            known = {policy["Arn"] for policy in call.response["Policies"]}
+            added = [policy for policy in call.send(old)["Policies"] if policy["Arn"] not in known]
+            assert added and all(":aws:policy/" in one["Arn"] and one["AttachmentCount"] == 0 for one in added)
+            call.response["Policies"] = sorted(call.response["Policies"] + added, key=lambda policy: policy["Arn"])
+    return calls
 
 
 def contents(directory):
@@ -142,37 +152,33 @@ def test_every_fixture_is_tested():
 
 @pytest.mark.opens
 @each_fixture
-def test_data_directories_keep_their_contents_before_and_after_finalizing(old, commit):
-    old.start()
+def test_data_directories_keep_their_contents(old, commit):
+    def assert_same_contents(version):
+        assert_version(old, version)
+        assert_same_responses(old, at_version(calls_of(commit), version, old, commit))
+        assert_same_files(old)
+        assert_same_audit_trails(old)
+
+    is_paused = VERSIONS[commit] < OLDEST_SERVED
+    if is_paused:
+        for node in old.nodes.values():
+            assert_is_paused(node)
+        assert_version(old, VERSIONS[commit])
+        # `config check` reads the schema of each entry in the log, so the earlier binary could still start.
+        old.stop()
+        for node in old.nodes.values():
+            checked = node.run("config", "check", "--config", node.config)
+            assert f"has Region version {VERSIONS[commit]}," in checked.stderr
+    old.open()
     old.link()
-    assert_same_responses(old, calls_of(commit))
-    assert_same_files(old)
-    assert_same_audit_trails(old)
-    assert_waits_for_finalizing(old, commit)
+    assert_same_contents(NEWEST_VERSION if is_paused else VERSIONS[commit])
 
     for node in old.nodes.values():
-        node.approved("cluster", "upgrade", "finalize", "--yes")
+        node.finalize()
     old.stop()
     old.start()
     old.wait_until_replicated()
-    for node in old.nodes.values():
-        status = node("cluster", "upgrade", "status")
-        assert status["RegionVersion"] == status["AvailableRegionVersion"] == NEWEST_VERSION
-    calls, newest = calls_of(commit), status["RegionVersion"]
-    for call in calls:
-        # The links rise with their Regions.
-        for link in call.response["Links"] if call.arguments == ["region", "status"] else []:
-            if "LinkVersion" in link:
-                link["LinkVersion"] = newest
-        # Versions 6 and 15 add managed policies, which nothing uses yet.
-        if call.arguments == ["policy", "list"] and VERSIONS[commit] < 15:
-            known = {policy["Arn"] for policy in call.response["Policies"]}
-            added = [policy for policy in call.send(old)["Policies"] if policy["Arn"] not in known]
-            assert added and all(":aws:policy/" in one["Arn"] and one["AttachmentCount"] == 0 for one in added)
-            call.response["Policies"] = sorted(call.response["Policies"] + added, key=lambda policy: policy["Arn"])
-    assert_same_responses(old, calls)
-    assert_same_files(old)
-    assert_same_audit_trails(old)
+    assert_same_contents(NEWEST_VERSION)
     families = old.eu("principal", "certificates", user("revoked"))["Families"]
     revoked = [certificate["Revoked"] for family in families for certificate in family["Certificates"]]
     assert sorted(revoked) == [False, True]
@@ -192,8 +198,6 @@ def after_restore(call):
     elif call.arguments == ["key", "decrypt", "files/pending-deletion.ciphertext"]:
         call.response = {"Error": "DisabledException"}
     elif call.arguments == ["approval", "list"]:
-        # From Region version 18 on, a request that has ended stays in the list.
-        call.response["Approvals"] = [it for it in call.response["Approvals"] if "VoidBecause" in it]
         for request in call.response["Approvals"]:
             if request["Status"] != "Denied":
                 why = "the Region has returned to an older state"
@@ -220,22 +224,25 @@ def test_a_restore_reads_revocations_from_an_old_data_directory(old, commit):
 
 @pytest.mark.opens
 @each_fixture
-def test_restored_snapshots_have_the_same_contents_and_region_version(old, commit):
+def test_restored_snapshots_have_the_same_contents_and_a_version_that_is_served(old, commit):
     for node in old.nodes.values():
         shutil.rmtree(node.directory / "data")
-        node("snapshot", "restore", f"{node.region}.snapshot", "--config", node.config)
+        restored = node("snapshot", "restore", f"{node.region}.snapshot", "--config", node.config)
+        is_raised = f"from {VERSIONS[commit]} to {OLDEST_SERVED}" in str(restored["Warnings"])
+        assert is_raised == (VERSIONS[commit] < OLDEST_SERVED)
     old.start()
     old.link()
     if has_key_stores(commit):
         stores.connect(old.eu, "token")
-    assert_same_responses(old, [after_restore(call) for call in calls_of(commit) if call.in_snapshot])
+    calls, version = [call for call in calls_of(commit) if call.in_snapshot], max(VERSIONS[commit], OLDEST_SERVED)
+    assert_same_responses(old, at_version(list(map(after_restore, calls)), version, old, commit))
     assert_same_files(old)
-    assert_waits_for_finalizing(old, commit)
+    assert_version(old, version)
 
 
 @each_fixture
 def test_a_new_node_receives_the_contents(old, commit):
-    old.start()
+    old.open()
     old.link()
     new = old.further_node(REGION, "new")
     place = ["--address", new.address, "--listen", new.address, "--data", new.directory / "data"]
@@ -244,7 +251,8 @@ def test_a_new_node_receives_the_contents(old, commit):
     wait_until(lambda: new("region", "status")["Admitted"])
     old.nodes[REGION] = new
     lists = [call for call in calls_of(commit) if call.arguments[-1] == "list" or call.arguments[1] == "decrypt"]
-    assert_same_responses(old, [call for call in lists if call.region == REGION and call.in_snapshot])
+    calls = [call for call in lists if call.region == REGION and call.in_snapshot]
+    assert_same_responses(old, at_version(calls, NEWEST_VERSION, old, commit))
 
 
 @each_fixture
@@ -268,7 +276,7 @@ def test_signed_audit_heads_and_exports_verify(old):
 
 @since_0_1
 def test_what_was_begun_before_the_upgrade_can_be_completed(old):
-    old.start()
+    old.open()
 
     key = old.us("key", "show", "alias/approval-approve")["KeyId"]
     old.us.text("key", "disable", key)
@@ -315,48 +323,51 @@ def test_a_data_directory_of_a_later_version_is_rejected(empty, command):
     assert contents(node.directory) == before
 
 
-@pytest.mark.parametrize("commit", ["a73fa9f"])
-def test_claims_and_circles_wait_for_finalizing(old, commit):
-    old.start()
-    issuer, account, action = "claims.invalid", f"--account={ACCOUNT}", "sts:AssumeRoleWithWebIdentity"
-    role, provider = (f"arn:aws:iam::{ACCOUNT}:{name}" for name in ["role/claims", f"oidc-provider/{issuer}"])
-    condition = {"StringEquals": {f"{issuer}:iss": f"https://{issuer}"}}
-    for name, statement in [
-        ("claims", {"Principal": {"Federated": provider}, "Action": action, "Condition": condition}),
-        ("circle", {"Principal": {"AWS": role}, "Action": "sts:AssumeRole"}),
-    ]:
-        (old.directory / name).write_text(
-            json.dumps({"Version": "2012-10-17", "Statement": {"Effect": "Allow"} | statement})
-        )
-    old.eu("oidc-provider", "create", f"https://{issuer}", "--client-id=a", account)
-    old.eu("role", "create", "claims", "--trust=claims", account)
-    simulate = ["policy", "simulate", role, action, f"--issuer=https://{issuer}", "--subject=a", account]
-    trust_itself = ["role", "set-trust", "claims", "circle", account]
+@pytest.mark.parametrize("commit", ["ac50cd6", "76fa964"])
+@pytest.mark.parametrize("first", [REGION, OTHER_REGION])
+def test_linked_regions_finalize_in_either_order_and_catch_up(old, first):
+    early, late = sorted(old.nodes.values(), key=lambda node: node.region != first)
+    late.launch()
+    late.wait_until_paused()
+    early.open()
+    early.approved("principal", "create", user("meanwhile"), "--kind", "user", "--out", "meanwhile")
+    assert "is paused" in late.run("region", "status").stderr
 
-    assert not json.loads(old.eu.run(*simulate).stdout)["Allowed"]
-    assert "Circular trust" in old.eu.run(*trust_itself).stderr
-    assert role in old.eu.run("diagnose").stdout
-    assert f"{role} will decide differently" in old.eu.run("cluster", "upgrade", "finalize", "--yes").stderr
-    assert old.eu(*simulate)["Allowed"]
-    old.eu(*trust_itself)
+    late.resume()
+    old.link()
+    wait_until(lambda: user("meanwhile") in late.text("principal", "list"))
+    for node in [early, late]:
+        assert [link["LinkVersion"] for link in node("region", "status")["Links"]] == [NEWEST_VERSION]
 
 
-@pytest.mark.parametrize("commit", ["458b1db"])
-def test_a_request_ends_with_its_iam_policy_only_after_finalizing(old, commit):
-    def put(action):
-        statement = {"Effect": "Allow", "Action": f"kms:{action}", "Resource": "*"}
-        (old.directory / action).write_text(json.dumps({"Version": "2012-10-17", "Statement": statement}))
-        return ["policy", "put", "own", "user/reviewed", action, f"--account={ACCOUNT}"]
+@pytest.mark.parametrize("commit", ["ac50cd6", "76fa964"])
+def test_a_region_whose_certificates_have_all_expired_is_finalized(old):
+    node, old.clock = old.eu, Clock(f"{old.clock.now().year + 2}-06-01 00:00:00")
+    node.text("cluster", "recover-operator", "--config", node.config, "--out", "recovered")
+    for suffix in ["pem", "key"]:
+        shutil.copy(old.directory / f"recovered/operator.{suffix}", old.directory / f"{REGION}/operator.{suffix}")
+    node.launch()
+    node.wait_until_paused()
+    node.resume()
+    for suffix in ["pem", "key"]:
+        (node.directory / f"admin.{suffix}").unlink()
+    node.approved("principal", "renew", user(f"admin-{REGION}"), "--out", f"{REGION}/admin")
+    assert_same_files(old)
+    # The date of its deletion has passed while nobody could cancel it.
+    assert node("key", "show", "alias/pending-deletion")["KeyState"] == "PendingDeletion"
 
-    def outlives(action):
-        request = old.us.request_approval(*put("Decrypt"))
-        old.us.approved(*put(action))
-        return any(
-            it["ApprovalId"] == request and it["Status"] != "Void" for it in old.us("approval", "list")["Approvals"]
-        )
 
-    old.start()
-    old.us.approved("user", "create", "reviewed", f"--account={ACCOUNT}")
-    assert outlives("Sign")
-    old.us.approved("cluster", "upgrade", "finalize", "--yes")
-    assert not outlives("Verify")
+@pytest.mark.parametrize("commit", ["ac50cd6", "76fa964"])
+def test_shares_unlock_a_paused_region(old):
+    node = old.eu
+    for name in ["root.key", "passphrase"]:
+        (node.directory / name).unlink()
+    server = node.launch()
+    server.wait_until(lambda: node.succeeds("root", "list"))
+    (root,) = (root for root in node("root", "list")["Roots"] if root["Root"].startswith("shamir:"))
+    for share in ["share-1", "share-3"]:
+        node.text("root", "submit-share", root["Node"], root["Root"], stdin=(node.directory / share).read_text())
+    node.wait_until_paused()
+    node.approved("snapshot", "save", "paused.snapshot")
+    node.resume()
+    assert_same_files(old)

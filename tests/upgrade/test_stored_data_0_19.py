@@ -1,15 +1,13 @@
 """This version restores and continues the continuous backup of 0.19.0, which has two histories."""
 
 import base64
-import pathlib
 import shutil
-import subprocess
 
 import pytest
 from stored_objects import PLAINTEXT
 from stored_objects_0_19 import KEYS, RECOVERY_KEY, STORE, THIRD_REGION, encrypt_with_new_key, follow, third_node
 from stored_regions import HOST, WRITTEN_PORT
-from support import ROOT, wait_until
+from support import wait_until
 from test_stored_data import empty, old
 
 __all__ = ["empty", "old"]
@@ -41,18 +39,8 @@ def test_the_store_restores_both_histories(node):
     assert_restores_all_histories(node, KEYS)
 
 
-def test_the_job_continues_the_store_before_finalizing(node):
-    node.start()
-    job = follow(node)
-    encrypt_with_new_key(node, "continued")
-    job.stop()
-    node.stop()
-    assert_restores_all_histories(node, [*KEYS, "continued"])
-
-
 def test_the_job_continues_the_store_and_reports_the_first_history(node):
-    node.start()
-    node("cluster", "upgrade", "finalize", "--yes")
+    node.open()
     job = follow(node)
     encrypt_with_new_key(node, "continued")
     assert "lacks keys or revocations" in node.run("backup", "status").stderr
@@ -61,17 +49,3 @@ def test_the_job_continues_the_store_and_reports_the_first_history(node):
     assert_restores_all_histories(node, [*KEYS, "continued"])
     follow(node)
     wait_until(lambda: node.succeeds("backup", "status"))
-
-
-@pytest.mark.integration
-def test_the_job_of_that_release_follows_a_finalized_region(old, node, commit):
-    built = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", commit], text=True)
-    node.start()
-    node("cluster", "upgrade", "finalize", "--yes")
-    new, old.binary = old.binary, pathlib.Path(built.strip()) / "keyward"
-    job = follow(node)
-    old.binary = new
-    encrypt_with_new_key(node, "continued")
-    job.stop()
-    node.stop()
-    assert_restores_all_histories(node, [*KEYS, "continued"])

@@ -77,13 +77,13 @@ def assert_provider_works(old, region):
 
 
 def test_the_key_stores_decrypt_encrypt_and_sign(old):
-    old.eu.start()
+    old.eu.open()
     assert_token_works(old)
     assert_external_store_works(old)
 
 
 def test_the_provider_accepts_only_trusted_tokens_in_both_regions(old):
-    old.start()
+    old.open()
     old.link()
     for region in old.nodes:
         assert_provider_works(old, region)
@@ -92,7 +92,7 @@ def test_the_provider_accepts_only_trusted_tokens_in_both_regions(old):
 @pytest.mark.parametrize(("region", "files"), [(REGION, [".key"]), (OTHER_REGION, [".key.1", ".key.3"])])
 def test_the_recovery_key_alone_opens_old_and_new_snapshots(old, region, files):
     node = old.nodes[region]
-    node.start()
+    node.open()
     node.approved("snapshot", "save", "new.snapshot")
     node.stop()
     node.config.unlink()
@@ -115,7 +115,7 @@ def test_the_backup_job_continues_the_backup_store(old):
 
     old_snapshots, old_records = snapshots(), records("before")
     assert len(old_snapshots) == 2 and old_records
-    node.start()
+    node.open()
     key = node("key", "create")["KeyId"]
     node.text("backup", "run", "--to", BACKUPS, caller=f"{REGION}/backup")
     node.text("backup", "verify", "--from", BACKUPS)
@@ -140,7 +140,7 @@ def test_the_backup_store_and_the_recovery_key_restore_the_region_on_an_empty_ma
     )
     node.text("backup", "fetch", "--from", BACKUPS, "--snapshot", "newest.snapshot")
     node.text("snapshot", "restore", "newest.snapshot", "--config", node.config, f"--recovery-key=safe/{REGION}.key")
-    old.start()
+    old.open()
     old.link()
 
     decrypts = [after_restore(call) for call in calls_of(commit) if call.arguments[:2] == ["key", "decrypt"]]

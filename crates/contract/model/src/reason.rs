@@ -88,6 +88,8 @@ reasons! {
     LastRoot,
     /// A member does not respond, or cannot run the new Region version.
     MemberNotReady,
+    /// The Region's version is too old for this release, so the Region is paused until its upgrade is finalized.
+    RegionPaused,
     /// The object was created as not extractable, so its content never leaves.
     NotExtractable,
     /// The object was created as sensitive, so its content never leaves in clear.

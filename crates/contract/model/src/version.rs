@@ -93,10 +93,10 @@ impl RegionVersion {
         self.0 < Self::OLDEST_SERVED.0
     }
 
-    /// Returns the version before this one.
+    /// Returns the version before this one, unless a link of that version is paused.
     #[must_use]
     pub fn previous(self) -> Option<Self> {
-        (self > Self::OLDEST).then(|| Self(self.0 - 1))
+        (self > Self::OLDEST_SERVED).then(|| Self(self.0 - 1))
     }
 
     /// Fails if `feature` needs a later version than this one.

@@ -534,6 +534,21 @@ impl DevRegion {
         Ok(())
     }
 
+    /// If the Region's data is too old to be served, says so, and waits until its upgrade is finalized.
+    pub(super) async fn wait_finalized(&self) {
+        let data = self.node_directory(self.first_member()).join("data");
+        let warning = RealEnv.blocking(move || keyward_node::data_version::pause_warning(&data));
+        let Some(warning) = warning.await else { return };
+        let variables = self.environment().map(|(name, value)| format!("{name}='{value}'"));
+        errln!(
+            "warning: {warning}.\nWaiting until you run this in another terminal:\n  {} keyward cluster upgrade finalize",
+            variables.join(" ")
+        );
+        while self.wait_serving(Duration::ZERO).await.is_err() {
+            RealEnv.sleep(POLL_INTERVAL).await;
+        }
+    }
+
     /// Waits until every member reports that it is ready, and asks at least once. Needs no
     /// certificate, since that of the operator may have expired.
     pub(super) async fn wait_serving(&self, end: Duration) -> Result<(), Failure> {

@@ -46,6 +46,7 @@ impl Start {
             result?;
         }
         for dev_region in &self.regions {
+            dev_region.wait_finalized().await;
             dev_region.wait_serving(RealEnv.boot_now() + READY_TIMEOUT).await?;
             dev_region.wait_certificates().await?;
             dev_region.wait_kmip().await?;

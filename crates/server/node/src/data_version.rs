@@ -1,4 +1,4 @@
-//! Rejects a data directory that a later version of Keyward has finalized.
+//! Judges the Region version of a data directory, without opening it.
 
 use std::path::Path;
 
@@ -21,4 +21,19 @@ pub async fn check(data: &Path) -> Result<(), Failure> {
         // Opening the stores creates missing ones, and reports damage.
         _ => Ok(()),
     }
+}
+
+/// Returns a warning if a node of this binary would pause on the data of a Region in `data`. Blocks.
+#[must_use]
+pub fn pause_warning(data: &Path) -> Option<String> {
+    keyward_raft::region_of_data(data).ok()??;
+    let version = keyward_raft::data_version(data).ok().filter(|version| version.is_paused())?;
+    Some(format!(
+        "{} has Region version {version}, and this release serves only version {} and later. With \
+         this binary, the node pauses: it serves no calls until all nodes run this binary, and you run \
+         `keyward cluster upgrade finalize`. Until then, you can go back. To upgrade without a pause, \
+         first upgrade to 0.20.0, and finalize there",
+        data.display(),
+        RegionVersion::OLDEST_SERVED
+    ))
 }

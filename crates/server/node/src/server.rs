@@ -75,6 +75,9 @@ pub fn check(config: &Config, format: Format) -> Result<(), Failure> {
     let tls = Terminator::new(&files.without_root()?).map_err(Failure::from_error)?;
     // The state of a member holds the Region's current authority, which may be newer than the file.
     if config.node.data.join("state").exists() {
+        if let Some(warning) = crate::data_version::pause_warning(&config.node.data) {
+            keyward_terminal::output::errln!("warning: {warning}");
+        }
         // Only a start can tell damage from the writes of a running node.
         return match keyward_raft::region_of_data(&config.node.data) {
             Ok(region) => check_region(config, region.as_ref()),

@@ -507,6 +507,7 @@ impl<E: NodeEnv> Node<E> {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Outcome, ProposeError>> {
         Box::pin(async move {
+            let mut envelope = self.fit_to_paused_region(envelope);
             if let Err(error) = self.check_format(&envelope.command) {
                 return Ok(Err(error));
             }
@@ -515,7 +516,6 @@ impl<E: NodeEnv> Node<E> {
             }
             let end = self.env.boot_now() + timeout;
             let mut error = ProposeError::NotLeader;
-            let mut envelope = envelope;
             loop {
                 let left = end.saturating_sub(self.env.boot_now());
                 if left.is_zero() || self.stopped.load(Ordering::SeqCst) {
@@ -592,7 +592,7 @@ impl<E: NodeEnv> Node<E> {
     /// Marks a command with this process and its term. Disks that are older than others lead to
     /// another mark, since they need a start.
     fn as_writer(&self, mut envelope: Envelope) -> Proposal {
-        if self.writable_version() >= keyward_model::RegionVersion::STORE_RECORDS {
+        if !self.visible.load().version().is_paused() {
             let term = self.leases.leader_term().map_or(0, |leader| leader.term);
             envelope.writer = self.disk_counter_at_start().boot.wrapping_add(term);
         }

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use keyward_model::Region;
 use keyward_state::{PeerRegion, RegionVersion, codec};
 
 use crate::messages::{RegionRequest, RegionResponse, decode};
@@ -11,23 +12,37 @@ use crate::pull::RegionTransport;
 /// The largest response that is accepted, in bytes. Its content becomes one log entry.
 const RESPONSE_BYTES_MAX: usize = 5 * 1024 * 1024;
 
+/// Says why a link with `peer` carries nothing.
+#[must_use]
+pub fn link_is_paused(peer: &Region) -> String {
+    format!(
+        "the link is paused, because {peer} has a Region version below {}: upgrade that Region, and \
+         run `keyward cluster upgrade finalize` there",
+        RegionVersion::OLDEST_SERVED
+    )
+}
+
 /// Sends a request in `version`. If the node's binary is too old for that, this tries the earlier
-/// versions. Returns the response and its version.
+/// versions that are not paused. Returns the response and its version.
 pub(crate) async fn exchange(
     transport: &dyn RegionTransport,
     peer: &Arc<PeerRegion>,
     endpoint: &str,
-    mut version: RegionVersion,
+    version: RegionVersion,
     request: &RegionRequest,
     timeout: Duration,
 ) -> Result<(RegionResponse, RegionVersion), String> {
+    // The stored version of a link is raised only with a page of the feed.
+    let mut version = version.max(RegionVersion::OLDEST_SERVED);
     let bytes = loop {
         let body = codec::encode_for(version, request)
             .ok_or_else(|| format!("the request needs a later link version than {version}"))?;
         let sent = transport.call(Arc::clone(peer), endpoint.to_owned(), body, timeout).await;
-        match (sent, version.previous()) {
-            (Err(why), Some(previous)) if codec::is_schema_error(&why) => version = previous,
-            (sent, _) => break sent?,
+        match sent {
+            Err(why) if codec::is_schema_error(&why) => {
+                version = version.previous().ok_or_else(|| link_is_paused(&peer.region))?;
+            }
+            sent => break sent?,
         }
     };
     if bytes.len() > RESPONSE_BYTES_MAX {
@@ -37,5 +52,8 @@ pub(crate) async fn exchange(
     if received > version {
         return Err(format!("the response has version {received}, and the request {version}"));
     }
-    Ok((decode(&bytes).map_err(|e| e.to_string())?, received))
+    match decode(&bytes).map_err(|e| e.to_string())? {
+        RegionResponse::Page(_) if received.is_paused() => Err(link_is_paused(&peer.region)),
+        response => Ok((response, received)),
+    }
 }

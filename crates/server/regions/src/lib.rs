@@ -32,6 +32,7 @@ mod link;
 mod messages;
 mod pull;
 
+pub use exchange::link_is_paused;
 pub use forward::{FORWARDED_BYTES_MAX, ForwardedRequest, ForwardedResponse, SecretBody, forward};
 pub use link::{Link, LinkStatus, Links};
 pub use messages::{

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::Region;
-use keyward_state::{Cursor, HistoryId, PeerRegion, RegionVersion, State};
+use keyward_state::{Cursor, HistoryId, PeerRegion, State};
 use parking_lot::Mutex;
 
 use crate::confirmations::{Confirmation, Confirmations};
@@ -23,9 +23,7 @@ const OTHER_HISTORY_TIME: Duration = Duration::from_secs(10);
 /// Returns whether `history` is the one of `peer` whose feed this Region reads, as far as the link
 /// can tell. Only that history's confirmations count.
 pub(crate) fn is_followed(peer: &PeerRegion, history: HistoryId) -> bool {
-    peer.version < RegionVersion::HISTORIES
-        || peer.cursor.history == history
-        || on(Bug::CopyConfirmsMaterial)
+    peer.is_unread() || peer.cursor.history == history || on(Bug::CopyConfirmsMaterial)
 }
 
 /// One link, as this node knows it.

@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use keyward_model::{EntityKind, KeyId, KeyMaterialId, PrincipalArn, Region};
+use keyward_model::{KeyId, KeyMaterialId, Region};
 use keyward_state::codec::{self, CodecError};
 use keyward_state::{
     AccessKeyView, Cursor, Entity, ForeignPrincipal, Frozen, HistoryId, KeyView, ObjectPage,
-    OutsideAuthority, RegionVersion, SigningScopes, Version,
+    OutsideAuthority, SigningScopes, Version,
 };
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -199,30 +199,6 @@ pub struct FeedPage {
     /// certificates that these have issued.
     #[serde(with = "codec::Since::<5>")]
     pub former_authorities: Vec<Vec<u8>>,
-}
-
-impl FeedPage {
-    /// Removes the rows that a reader of this version would reject. It reads the feed again
-    /// once the link has a later version. Until then, it denies the calls that depend on them.
-    pub fn restrict_to(&mut self, version: RegionVersion) {
-        if version < RegionVersion::WEB_IDENTITY {
-            self.entities.retain(|one| one.kind != EntityKind::OidcProvider);
-        }
-        if version >= RegionVersion::SAFE_RETRIES {
-            return;
-        }
-        self.principals.retain(|one| one.principal.arn.has_simple_path());
-        self.entities.retain(|one| {
-            one.principal_arn().map_or(one.arn.len() <= 512, |arn| arn.has_simple_path())
-        });
-        self.access_keys.retain(|key| {
-            let sources = key.session.iter().flat_map(|session| {
-                let ancestors = session.ancestors.iter().map(|one| &one.principal.arn);
-                ancestors.chain([&session.source.arn])
-            });
-            sources.chain([&key.principal]).all(PrincipalArn::has_simple_path)
-        });
-    }
 }
 
 /// The secret of an access key, sealed for the requesting Region.

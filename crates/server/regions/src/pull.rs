@@ -71,7 +71,7 @@ pub trait RegionTransport: Send + Sync + 'static {
         timeout: Duration,
     ) -> BoxFuture<'_, Result<Vec<u8>, String>>;
 
-    /// Like [`RegionTransport::call`], for key material and the messages of [`forward`](crate::forward).
+    /// Like [`RegionTransport::call`], for the messages of [`forward`](crate::forward).
     /// Many of them are in flight at once, so a transport over a real network must limit each response to
     /// [`FORWARDED_BYTES_MAX`](crate::FORWARDED_BYTES_MAX).
     fn forward(
@@ -381,8 +381,7 @@ impl<L: LocalRegion> Puller<L> {
             applied_page = self.apply_and_read_on(peer, &page, version).await;
         }
         // A change that cannot be applied must not let signing keys run out.
-        let can_renew = version >= RegionVersion::GUARDS
-            && !matches!(applied_page, Err(PullError::ApplyFailed(_)));
+        let can_renew = !matches!(applied_page, Err(PullError::ApplyFailed(_)));
         let renewed =
             if can_renew { self.renew_secrets(peer, page.is_narrow).await } else { Ok(()) };
         if let Err(PullError::ApplyFailed(_)) = renewed {

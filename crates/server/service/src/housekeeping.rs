@@ -181,7 +181,12 @@ impl<E: NodeEnv> Kms<E> {
     }
 
     async fn run_housekeeping(self: Arc<Self>) {
+        let mut was_paused = false;
         while !self.host.node.is_stopped() {
+            if let Some(why) = self.cluster.pause().filter(|_| !was_paused) {
+                tracing::warn!("{why}");
+                was_paused = true;
+            }
             self.run_round().await;
             self.host.env().sleep(ROUND_INTERVAL).await;
         }
@@ -209,6 +214,9 @@ impl<E: NodeEnv> Kms<E> {
         }
         if self.host.node.leads() {
             results.push(self.cluster.finish_voters_change().await);
+        }
+        // A paused Region keeps only its nodes running: it changes no key and no secret.
+        if self.host.node.leads() && !state.is_paused() {
             self.keys.execute_destructions(&state).await;
             self.keys.purge_objects(&state).await;
             // These steps wait while the trail fails, because their service events would be lost.

@@ -192,7 +192,7 @@ impl<E: NodeEnv> RegionLinks<E> {
         let Some(transport) = self.transport.get().cloned() else { return };
         self.host.env().spawn(Arc::clone(&self).run_admission());
         while !self.host.node.is_stopped() {
-            if LocalRegion::leads(&*self) {
+            if LocalRegion::leads(&*self) && !self.host.node.state().is_paused() {
                 for peer in self.host.node.state().peer_regions() {
                     let region = peer.region.clone();
                     if self.pulling.lock().insert(region.clone()) {

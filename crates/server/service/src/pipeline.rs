@@ -11,6 +11,7 @@ pub(crate) mod load;
 pub(crate) mod metrics;
 pub(crate) mod operator_call;
 pub(crate) mod parameters;
+mod pause;
 pub(crate) mod record;
 mod rehearsal;
 mod retries;
@@ -28,7 +29,7 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_model::limits::CALL_TIMEOUT_MAX;
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Receipt, RegionVersion, State};
+use keyward_state::{Receipt, State};
 
 use crate::access::authenticate::{Identity, authenticate};
 use crate::access::authorize::Requester;
@@ -217,6 +218,9 @@ async fn under_lease<E: NodeEnv, K: Kind<E>>(
             caller.inspect(|caller| kms.identities.record_use(caller));
             progress.identify(identity.as_ref());
             confine_backup(name, identity.as_ref())?;
+            if state.is_paused() {
+                pause::confine(&state, name)?;
+            }
             if state.is_rehearsal() {
                 rehearsal::confine(name)?;
             }
@@ -257,8 +261,8 @@ async fn under_lease<E: NodeEnv, K: Kind<E>>(
             };
             let _queued = queued.map(enter).transpose()?;
             progress.permit(attempt.identity.as_ref());
-            let has_author =
-                changes && lease.is_some() && state.version() >= RegionVersion::JOURNAL;
+            // The binary that a paused Region came from may know no authors.
+            let has_author = changes && lease.is_some() && !state.is_paused();
             let author = if has_author { progress.author(kms, call) } else { None };
             // 10. Approval. A retry of a change that was made waits for its fence instead.
             if attempt.receipt().is_some() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use keyward_hsm::{HsmError, RootHealth};
+use keyward_model::KmsError;
 use keyward_raft::NodeEnv;
 use keyward_raft::NotServing;
 use parking_lot::Mutex;
@@ -31,6 +32,9 @@ pub enum NotReady {
     /// The node has no Region.
     #[error("this node is not a member of a Region yet")]
     NoRegion,
+    /// The Region's upgrade must be finalized first.
+    #[error("{}", .0.message)]
+    Paused(KmsError),
     /// Calls cannot be recorded.
     #[error("cannot write the audit trail: {0}")]
     Audit(String),
@@ -77,6 +81,7 @@ impl<E: NodeEnv> Kms<E> {
                 return Err(NotReady::Sealed(self.root_errors()));
             }
             let state = host.node.admit(host.remaining(deadline)).await?;
+            state.check_not_paused().map_err(NotReady::Paused)?;
             host.hsm.check_available().map_err(|error| match error {
                 HsmError::FaultyMemory => NotReady::Memory(error),
                 _ => NotReady::Roots(error),

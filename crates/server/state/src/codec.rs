@@ -96,6 +96,16 @@ pub fn encode_for<T: Serialize>(version: RegionVersion, value: &T) -> Option<Vec
     (needs.variants <= version.number()).then_some(bytes)
 }
 
+/// Returns the value as the nodes of `version` know it: its later fields have their defaults. Returns
+/// `None` if the value has a later variant.
+#[must_use]
+pub fn without_later_fields<T: Serialize + DeserializeOwned>(
+    version: RegionVersion,
+    value: &T,
+) -> Option<T> {
+    decode(&encode_for(version, value)?).ok()
+}
+
 /// Returns the lowest Region version whose nodes can all read the record.
 #[must_use]
 pub fn version_of(record: &[u8]) -> RegionVersion {
@@ -163,6 +173,8 @@ mod tests {
         assert_eq!(encode_for(old, &Row(7, 8, 5, 9)), Some(vec![3, 7, 8, 9]));
         assert_eq!(encode_for(new, &Row(7, 8, 0, 9)), Some(vec![4, 7, 8, 0, 9]));
         assert_eq!(encode_for(old, &Message::New(())), None);
+        assert_eq!(without_later_fields(old, &Row(7, 8, 5, 9)), Some(Row(7, 8, 0, 9)));
+        assert_eq!(without_later_fields(old, &Message::New(())), None);
     }
 
     #[test]

@@ -11,7 +11,7 @@ use crate::access::Request;
 pub struct TrustFindings {
     /// Roles without the condition that their shared issuer needs.
     pub open: BTreeSet<String>,
-    /// Roles that decide differently from Region version 14 on.
+    /// Roles that decide differently once the upgrade is finalized.
     pub changing: BTreeSet<String>,
 }
 

@@ -4,6 +4,7 @@ use std::io::IsTerminal;
 
 use clap::Subcommand;
 use keyward_client::{Client, Retry};
+use keyward_model::RegionVersion;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
 use keyward_terminal::{Failure, fields, row};
@@ -12,6 +13,9 @@ use crate::trust_findings::TrustFindings;
 
 /// Keyward 0.1.0 reports no Region versions, and runs only this one.
 pub const VERSION_OF_0_1_0: u32 = 3;
+
+const PAUSED: &str = "At this Region version, nodes of this release are paused: they serve no calls \
+                      until the upgrade is finalized.";
 
 /// The commands of `keyward cluster upgrade`.
 #[derive(Subcommand)]
@@ -42,7 +46,7 @@ impl Versions<'_> {
     /// Returns the newest Region version that a node can run. A node of 0.1.0 knows that only of
     /// its like, and so does this command.
     fn newest(node: &v1::NodeStatus) -> Option<u32> {
-        let own = keyward_model::RegionVersion::NEWEST.number().into();
+        let own = RegionVersion::NEWEST.number().into();
         node.newest_region_version.or(match node.version.as_str() {
             "0.1.0" => Some(VERSION_OF_0_1_0),
             env!("CARGO_PKG_VERSION") => Some(own),
@@ -57,6 +61,11 @@ impl Versions<'_> {
 
     pub fn is_pending(&self) -> bool {
         self.available() > self.region()
+    }
+
+    /// Returns whether the nodes of this release serve no calls at the Region's version.
+    pub fn is_paused(&self) -> bool {
+        self.region() < RegionVersion::OLDEST_SERVED.number().into()
     }
 
     /// Returns what keeps the Region from its available version.
@@ -79,7 +88,7 @@ impl Versions<'_> {
     pub fn summary(&self) -> String {
         let (region, available) = (self.region(), self.available());
         let obstacles = self.obstacles();
-        if !self.is_pending() {
+        let summary = if !self.is_pending() {
             format!("Region version {region}. No upgrade waits to be finalized.")
         } else if obstacles.is_empty() {
             format!(
@@ -91,7 +100,8 @@ impl Versions<'_> {
                 "Region version {region}. The upgrade to {available} cannot be finalized yet: {}.",
                 obstacles.join("; ")
             )
-        }
+        };
+        if self.is_paused() { format!("{summary}\n{PAUSED}") } else { summary }
     }
 
     fn print(&self, format: Format) {
@@ -141,7 +151,7 @@ pub async fn upgrade(
 /// Returns the version that the Region has afterwards.
 async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result<u32, Failure> {
     let (current, available) = (versions.region(), versions.available());
-    let own = u32::from(keyward_model::RegionVersion::NEWEST.number());
+    let own = u32::from(RegionVersion::NEWEST.number());
     // The Region checks this too, but a node of 0.1.0 does not know the call.
     let mut obstacles = versions.obstacles();
     if available == current && current < own && obstacles.is_empty() {
@@ -158,7 +168,7 @@ async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result
     if available == current {
         return Ok(current);
     }
-    if current < keyward_model::RegionVersion::CLAIMS.number().into() {
+    if versions.is_paused() {
         list_changing_roles(client).await?;
     }
     if !yes && std::io::stdin().is_terminal() {
@@ -183,12 +193,15 @@ async fn list_changing_roles(client: &Client) -> Result<(), Failure> {
     let TrustFindings { open, changing } = TrustFindings::fetch(client).await?;
     for role in &changing {
         errln!(
-            "warning: {role} will decide differently: its trust policy tests a claim that version 14 reads"
+            "warning: {role} will decide differently: its trust policy tests a claim that was ignored so far"
         );
     }
-    match open.intersection(&changing).next() {
-None => Ok(()),
-Some(role) => Err(Failure::new(format!("{role} could then admit every customer of its issuer, so nothing was changed"))
-.next("add the condition that `keyward policy lint --account ID` names, with `keyward role set-trust` in the role's home Region")),
-}
+    let Some(role) = open.intersection(&changing).next() else { return Ok(()) };
+    Err(Failure::new(format!(
+        "{role} could then admit every customer of its issuer, so nothing was changed"
+    ))
+    .next(
+        "add the condition that `keyward policy lint --account ID` names, with `keyward role \
+         set-trust`. For a role of a linked Region, go back to the earlier binary, and correct it there",
+    ))
 }

@@ -19,7 +19,7 @@ const PRINT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The options of `keyward drill run` that choose the binaries.
 #[derive(Args)]
 pub struct BinaryArgs {
-    /// For a drill that upgrades nodes: the keyward binary that creates the Regions, 0.1.0 or later
+    /// For a drill that upgrades nodes: the keyward binary that creates the Regions, 0.20.0 or later
     #[arg(long, value_name = "FILE")]
     old_binary: Option<PathBuf>,
     /// For a drill that upgrades nodes: the keyward binary to upgrade to [default: this program]
@@ -36,9 +36,6 @@ pub struct Binary {
     /// The absolute path, without links.
     pub path: PathBuf,
     pub version: String,
-    /// Whether the binary reports Region versions and can finalize. Version 0.1.0 cannot.
-    #[serde(skip)]
-    pub can_finalize: bool,
 }
 
 /// The binaries of an upgrade.
@@ -67,7 +64,7 @@ impl BinaryArgs {
         let new = self.new_binary.map_or_else(std::env::current_exe, Ok);
         let new = new.map_err(|e| Failure::new(format!("cannot find this program: {e}")))?;
         let (old, new) = (Binary::inspect("old", &old).await?, Binary::inspect("new", &new).await?);
-        if (numbers(&old.version), old.can_finalize) > (numbers(&new.version), new.can_finalize) {
+        if numbers(&old.version) > numbers(&new.version) {
             return Err(Failure::usage(format!(
                 "the old binary {} ({}) is newer than the new binary {} ({})",
                 old.path.display(),
@@ -114,22 +111,13 @@ impl Binary {
             let problem = "is not Keyward: --version does not print 'keyward X.Y.Z'";
             return Err(invalid(problem, give_binary));
         };
-        // Builds before the release also call themselves 0.1.0, but they lack this option.
-        let node_help = print(&path, &["dev", "node", "--help"]).await.unwrap_or_default();
-        if !node_help.contains("--isolated-nodes") {
-            let problem = "is older than the release 0.1.0, where rolling upgrades begin";
+        if numbers(version) < numbers("0.20.0") {
             return Err(invalid(
-                problem,
-                "use 0.1.0 or later; see docs/operate/upgrade.md for older builds",
+                "is older than the release 0.20.0, so its Region would pause during the upgrade",
+                "use 0.20.0 or later; see docs/reference/region-versions.md for older releases",
             ));
         }
-        let help = print(&path, &["cluster", "upgrade", "--help"]).await.unwrap_or_default();
-        Ok(Self {
-            name,
-            path,
-            version: version.to_owned(),
-            can_finalize: help.contains("finalize"),
-        })
+        Ok(Self { name, path, version: version.to_owned() })
     }
 
     /// Fails for a script, because the drill could not verify which binary a node runs.

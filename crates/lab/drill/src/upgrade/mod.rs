@@ -25,8 +25,6 @@ use super::deployment::Deployment;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(30);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// The only Region version of 0.1.0, whose nodes do not report one.
-const REGION_VERSION_OF_0_1_0: u8 = 3;
 
 /// The action of a step that belongs to an upgrade.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -200,13 +198,11 @@ impl Upgrade {
             progress.finalized.insert(name.clone());
             versions::first_version(&progress.versions, &name)
         };
-        if self.binaries.new.can_finalize {
-            let mut command = Command::new(&self.binaries.new.path);
-            command.args(["cluster", "upgrade", "finalize", "--yes"]);
-            let output = deployment.execute(&name, command).await.map_err(|e| e.to_string())?;
-            if !output.status.success() {
-                return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
-            }
+        let mut command = Command::new(&self.binaries.new.path);
+        command.args(["cluster", "upgrade", "finalize", "--yes"]);
+        let output = deployment.execute(&name, command).await.map_err(|e| e.to_string())?;
+        if !output.status.success() {
+            return Err(String::from_utf8_lossy(&output.stderr).trim().to_owned());
         }
         let is_newest = |one: &NodeVersion| one.region_version == one.newest_region_version;
         let done = |now: &RegionVersions| !now.nodes.is_empty() && now.nodes.iter().all(is_newest);
@@ -259,10 +255,6 @@ impl Upgrade {
         let readiness = http_get(&endpoint, "/readyz?once").await.ok()?;
         let is_ready = readiness.starts_with("HTTP/1.1 200");
         let metrics = http_get(&endpoint, "/metrics").await.ok()?;
-        let version = |name: &str| match binary.can_finalize {
-            true => gauge(&metrics, name),
-            false => Some(REGION_VERSION_OF_0_1_0),
-        };
         Some(NodeVersion {
             node,
             binary: binary.name,
@@ -270,8 +262,8 @@ impl Upgrade {
             version: status.version.clone(),
             leader: status.leader,
             serving: is_ready && status.lease != "none",
-            region_version: version("keyward_region_version")?,
-            newest_region_version: version("keyward_region_version_supported")?,
+            region_version: gauge(&metrics, "keyward_region_version")?,
+            newest_region_version: gauge(&metrics, "keyward_region_version_supported")?,
         })
     }
 }

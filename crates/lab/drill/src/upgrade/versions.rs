@@ -177,7 +177,6 @@ mod tests {
             name,
             path: name.into(),
             version: version.to_owned(),
-            can_finalize: true,
         };
         let running = |step, binary: &Binary| RegionVersions {
             step,

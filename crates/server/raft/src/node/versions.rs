@@ -11,18 +11,20 @@ pub(super) fn sets_version(command: &Command) -> bool {
 }
 
 impl<E: NodeEnv> Node<E> {
-    /// Returns the latest version whose formats this node may propose.
-    #[must_use]
-    pub fn writable_version(&self) -> RegionVersion {
-        match on(Bug::NewFormatBeforeFinalizing) {
-            true => RegionVersion::NEWEST,
-            false => self.visible.load().version(),
+    /// In a paused Region, removes the fields that its version lacks. So the few commands that such a
+    /// Region needs stay readable for the binary that it came from.
+    pub(super) fn fit_to_paused_region(&self, envelope: Envelope) -> Envelope {
+        let state = self.visible.load();
+        if !state.is_paused() || sets_version(&envelope.command) {
+            return envelope;
         }
+        // `check_format` rejects a command that does not fit.
+        codec::without_later_fields(state.version(), &envelope).unwrap_or(envelope)
     }
 
     /// Rejects a command that uses a format which is later than the Region's version.
     pub(super) fn check_format(&self, command: &Command) -> Result<(), KmsError> {
-        let version = self.writable_version();
+        let version = self.visible.load().version();
         if sets_version(command) || version == RegionVersion::NEWEST {
             return Ok(());
         }

@@ -3,19 +3,15 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use futures_util::future::join_all;
 use keyward_model::{KeyId, KeyMaterialId};
-use keyward_state::{KeyView, PeerRegion, State, codec};
+use keyward_state::{KeyView, PeerRegion, State};
 
 use super::{
     KeyTokens, LocalRegion, MATERIALS_PER_BATCH, MATERIALS_PER_REQUEST, PullError, Puller,
     RESPONSE_TIMEOUT, unexpected,
 };
 use crate::exchange::exchange;
-use crate::messages::{FeedPage, RegionRequest, RegionResponse, WantedMaterials, decode};
-
-/// The most materials that are requested at the same time from a Region that serves no batches.
-const IN_FLIGHT_MAX: usize = 128;
+use crate::messages::{FeedPage, RegionRequest, RegionResponse, WantedMaterials};
 
 fn wanted_of(view: &KeyView, materials: Vec<KeyMaterialId>) -> Option<WantedMaterials> {
     let version = view.shared.as_ref()?.version.clone();
@@ -42,25 +38,17 @@ impl<L: LocalRegion> Puller<L> {
             .filter_map(|view| wanted_of(view, state.materials_to_request(&peer.region, view)))
             .filter(|one| (1..=MATERIALS_PER_REQUEST).contains(&one.materials.len()))
             .collect();
-        let empty = RegionRequest::MaterialBatch { wanted: Vec::new() };
-        let has_batches = codec::encode_for(peer.version, &empty).is_some();
-        let limit = if has_batches { MATERIALS_PER_BATCH } else { IN_FLIGHT_MAX };
         let (mut fetched, mut rest) = (BTreeMap::new(), &wanted[..]);
         while rest.len() > 1 {
             let mut materials = 0;
             let fitting = rest.iter().take_while(|one| {
                 materials += one.materials.len();
-                materials <= limit
+                materials <= MATERIALS_PER_BATCH
             });
             let round;
             (round, rest) = rest.split_at(fitting.count());
             let before = fetched.len();
-            if has_batches {
-                fetched.extend(self.try_fetch_batch(peer, page, round).await.into_iter().flatten());
-            } else {
-                let calls: Vec<_> = round.iter().map(|it| self.try_fetch(peer, page, it)).collect();
-                fetched.extend(join_all(calls).await.into_iter().flatten());
-            }
+            fetched.extend(self.try_fetch_batch(peer, page, round).await.into_iter().flatten());
             if fetched.len() == before {
                 break;
             }
@@ -83,19 +71,6 @@ impl<L: LocalRegion> Puller<L> {
         let sent: Vec<_> = wanted.iter().filter(|it| !omitted.contains(&it.key)).cloned().collect();
         let tokens = self.local.import_batch(peer, page, &sent, message).await.ok()?;
         Some(sent.iter().map(|one| one.key).zip(tokens).collect())
-    }
-
-    async fn try_fetch(
-        &self,
-        peer: &Arc<PeerRegion>,
-        page: &FeedPage,
-        wanted: &WantedMaterials,
-    ) -> Option<(KeyId, KeyTokens)> {
-        let endpoint = peer.endpoints.get(self.endpoint)?.clone();
-        let body = codec::encode_for(peer.version, &request_for(wanted))?;
-        let sent = self.transport.forward(Arc::clone(peer), endpoint, body, RESPONSE_TIMEOUT);
-        let response = decode(&sent.await.ok()?).ok()?;
-        Some((wanted.key, self.import(peer, page, wanted, response).await.ok()?))
     }
 
     /// Fetches the materials of a key that this Region lacks, from any node, and imports them.

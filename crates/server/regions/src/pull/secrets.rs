@@ -121,10 +121,7 @@ impl<L: LocalRegion> Puller<L> {
                 Some(services) => RegionRequest::SigningKeys { ids, services },
                 None => RegionRequest::AccessKeySecrets(ids),
             };
-            // The stored version of the link is raised only after the first page.
-            let version =
-                if services.is_some() { self.local.state().version() } else { peer.version };
-            let (response, _) = self.call_up_to(version, peer, &request, RESPONSE_TIMEOUT).await?;
+            let response = self.call(peer, &request, RESPONSE_TIMEOUT).await?;
             let RegionResponse::AccessKeySecrets(secrets) = response else {
                 return Err(unexpected());
             };

@@ -56,9 +56,14 @@ impl Linter<'_> {
         let policy = document.policy();
         let open =
             (policy.kind() == PolicyKind::Trust).then(|| policy.open_shared_issuer()).flatten();
-        let later = (self.state.version() < RegionVersion::CLAIMS).then(|| policy.further_claim()).flatten().map(|key| {
-format!("{}: the condition on {:.300} is compared with the token only from Region version 14 on. Check whom it admits then.", document.name(), key.to_string())
-});
+        let later = document.ignored_claim(self.state.version()).map(|key| {
+            format!(
+                "{}: the condition on {:.300} is compared with the token only once the upgrade is \
+                 finalized. Check whom it admits then.",
+                document.name(),
+                key.to_string()
+            )
+        });
         [("open-shared-issuer", open), ("changes-with-upgrade", later)]
             .into_iter()
             .filter_map(|(rule, message)| Some(warning(rule, self.resource, &message?)))

@@ -45,10 +45,6 @@ pub(super) fn family_lifetime(call: &OperatorCall, now: Timestamp) -> Option<u32
 }
 
 impl<E: NodeEnv> Certificates<E> {
-    fn has_families(&self) -> bool {
-        self.host.node.writable_version() >= RegionVersion::CERTIFICATE_FAMILIES
-    }
-
     /// Returns the command that records a certificate which an operator obtains for a principal.
     /// With `create_as`, it also creates the principal.
     pub(crate) fn issuing_command(
@@ -59,21 +55,12 @@ impl<E: NodeEnv> Certificates<E> {
         certificate: (Vec<u8>, Timestamp),
     ) -> Command {
         *call.issued.lock() = Some(("serialNumber", hex::encode(&certificate.0)));
-        if self.has_families() {
-            let holders = match holders_of(&call.state, &call.caller) {
-                unrecorded if unrecorded.is_empty() => unrecorded,
-                _ if call.is_holder_key => Holders::default().with([&arn]),
-                of_operator => of_operator.with([&arn]),
-            };
-            let by = call.caller.principal.clone();
-            return Command::IssueCertificate { arn, create_as, certificate, by, holders };
-        }
-        match create_as {
-            Some(kinds) => Command::CreatePrincipal { arn, kinds, certificate: Some(certificate) },
-            None => {
-                Command::AddCertificate { arn, serial: certificate.0, not_after: certificate.1 }
-            }
-        }
+        let holders = match call.is_holder_key {
+            true => Holders::default().with([&arn]),
+            false => holders_of(&call.state, &call.caller).with([&arn]),
+        };
+        let by = call.caller.principal.clone();
+        Command::IssueCertificate { arn, create_as, certificate, by, holders }
     }
 
     /// Returns the command that records the caller's next certificate.
@@ -85,12 +72,14 @@ impl<E: NodeEnv> Certificates<E> {
     ) -> Command {
         *call.issued.lock() = Some(("serialNumber", hex::encode(&certificate.0)));
         let (arn, renewed) = (call.caller.principal.clone(), call.caller.serial.clone());
-        match self.has_families() && !on(Bug::RenewalOutlivesSource) {
-            true => Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds },
-            false => {
-                Command::AddCertificate { arn, serial: certificate.0, not_after: certificate.1 }
-            }
+        if on(Bug::RenewalOutlivesSource) {
+            return Command::AddCertificate {
+                arn,
+                serial: certificate.0,
+                not_after: certificate.1,
+            };
         }
+        Command::RenewCertificate { arn, renewed, certificate, lifetime_seconds }
     }
 
     /// Lists the certificates of the principals with this ARN, by family.

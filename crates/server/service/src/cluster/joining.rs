@@ -187,8 +187,7 @@ impl<E: NodeEnv> Cluster<E> {
                 .map_err(|e| KmsError::validation(e.to_string()))
         };
         sign(NodeId::MAX)?;
-        let can_repeat = self.host.node.writable_version() >= RegionVersion::RECOVERY_KEYS;
-        let key = requested_key(request).ok().filter(|_| can_repeat).map(|key| fingerprint(&key));
+        let key = requested_key(request).ok().map(|key| fingerprint(&key));
         let used = Command::UseInvitation { id: invitation, address: address.clone(), key };
         let Reply::Node(node) = self.host.change(deadline, used).await? else {
             return Err(internal_error("unexpected response type", &"UseInvitation"));

@@ -229,6 +229,7 @@ impl<E: NodeEnv> Cluster<E> {
             && facts.purpose == Purpose::Production;
         if !(needs_sealing || secrets.is_some() || open.is_some())
             || self.host.is_locked()
+            || state.is_paused()
             || node.admit_now().is_err()
         {
             return Ok(());

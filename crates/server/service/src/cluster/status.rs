@@ -213,7 +213,8 @@ impl<E: NodeEnv> Cluster<E> {
             .or_else(|| hsm.check_available().err().map(|error| error.to_string()))
             .or_else(|| is_sealed.then(|| "no root opens the domain key".to_owned()))
             .or_else(|| lacks_time.then(|| "it does not know Region time yet".to_owned()))
-            .or_else(|| findings.get(super::findings::BEHIND).cloned());
+            .or_else(|| findings.get(super::findings::BEHIND).cloned())
+            .or_else(|| self.pause());
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
         let is_reported = self.host.node.state().version() >= RegionVersion::RETIREMENT;
         let material_checked = self.material_checked().filter(|_| is_reported);

@@ -19,6 +19,12 @@ const APPLY_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl<E: NodeEnv> Cluster<E> {
+    /// Says why the Region is paused, if it is. A node without a lease may only be replaying an old log.
+    pub(crate) fn pause(&self) -> Option<String> {
+        let error = self.host.node.admit_now().ok()?.check_not_paused().err()?;
+        Some(error.message.to_string())
+    }
+
     /// Returns the newest Region version that each member can run, or `None` if it does not respond.
     pub(crate) async fn newest_versions(
         &self,
@@ -37,12 +43,11 @@ impl<E: NodeEnv> Cluster<E> {
         call: OperatorCall,
         version: u32,
     ) -> Result<RegionVersion, KmsError> {
-        let oldest = RegionVersion::OLDEST.number();
-        let number = u8::try_from(version).ok().filter(|number| *number >= oldest);
-        let version = number.map(RegionVersion::new).ok_or_else(|| {
+        let number = u8::try_from(version).ok().map(RegionVersion::new);
+        let version = number.filter(|version| !version.is_paused()).ok_or_else(|| {
             KmsError::validation(format!(
-                "{version} is not a Region version: `keyward cluster upgrade status` shows the \
-                 available one"
+                "{version} is not a Region version that this release serves: `keyward cluster \
+                 upgrade status` shows the available one"
             ))
         })?;
         let current = call.state.version();

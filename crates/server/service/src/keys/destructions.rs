@@ -56,8 +56,9 @@ fn allowed_from(state: &State, due: &Destruction, watched_since: Timestamp) -> T
 impl<E: NodeEnv> Keys<E> {
     /// Notes that this node serves now. Returns since when it has done so, or `None` if it does not.
     pub(crate) fn witness_time(&self) -> Option<Timestamp> {
-        let offset_ms = self.host.node.admit_now().ok()?.clock_offset_ms;
-        Some(self.witness.lock().observe(self.host.now(), offset_ms))
+        // Nobody can cancel a deletion in a paused Region, so a pause counts as an outage.
+        let state = self.host.node.admit_now().ok().filter(|state| !state.is_paused())?;
+        Some(self.witness.lock().observe(self.host.now(), state.clock_offset_ms))
     }
 
     /// Executes the destructions that are allowed, by Region time and by the clocks of a majority.

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, PeerRegion, RegionVersion};
+use keyward_state::{Command, PeerRegion};
 
 use super::RegionLinks;
 
@@ -23,7 +23,7 @@ impl<E: NodeEnv> RegionLinks<E> {
             self.host.env().sleep(POLL_INTERVAL).await;
             let now = self.host.node.region_now().0;
             if !self.host.node.leads()
-                || self.host.node.state().version() < RegionVersion::GUARDS
+                || self.host.node.state().is_paused()
                 || now.abs_diff(searched) < SEARCH_INTERVAL_MS
             {
                 continue;

@@ -6,7 +6,8 @@ use keyward_model::{ErrorCode, KmsError, PeerAction, PeerRole, Region};
 use keyward_raft::BoxFuture;
 use keyward_raft::NodeEnv;
 use keyward_regions::{
-    LocalRegion, RegionRequest, RegionResponse, WantedMaterials, decode, encode, serve_pull,
+    LocalRegion, RegionRequest, RegionResponse, WantedMaterials, decode, encode, link_is_paused,
+    serve_pull,
 };
 use keyward_state::{PeerRegion, SealedToken, State, codec};
 use zeroize::Zeroizing;
@@ -54,6 +55,7 @@ impl<E: NodeEnv> RegionLinks<E> {
                 KmsError::new(ErrorCode::DependencyTimeoutException, error.to_string())
             })?;
             let (peer, role) = approved(&state, &from, from_id)?;
+            state.check_not_paused()?;
             // A sender can delay the body of its request until an operator has added a new bundle.
             if authority.is_some_and(|authority| *authority != peer.ca_certificate) {
                 let why = "the Region's authority was replaced: connect again";
@@ -75,7 +77,12 @@ impl<E: NodeEnv> RegionLinks<E> {
             if !role.may(action) {
                 return Err(invalid_state(format!("Region {from} is not authorized to do that")));
             }
-            let mut response = match request {
+            let version = codec::version_of(&body).min(state.version());
+            let response = match request {
+                // Only a pull is certain to have the version of its Region.
+                RegionRequest::Pull(_) if version.is_paused() => {
+                    return Err(KmsError::unsupported(link_is_paused(&from)));
+                }
                 RegionRequest::Pull(request) => serve_pull(&*this, &from, &request).await,
                 RegionRequest::Materials { key, materials, version } => {
                     let wanted = WantedMaterials { key, materials, version };
@@ -115,10 +122,6 @@ impl<E: NodeEnv> RegionLinks<E> {
                     RegionResponse::Rejected("another peer bundle was added here".into())
                 }
             };
-            let version = codec::version_of(&body).min(state.version());
-            if let RegionResponse::Page(page) = &mut response {
-                page.restrict_to(version);
-            }
             codec::encode_for(version, &response).ok_or_else(|| {
                 invalid_state(format!("the response needs a later link version than {version}"))
             })

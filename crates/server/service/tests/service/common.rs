@@ -44,7 +44,7 @@ pub async fn named_region_of_one(name: &str, directory: &std::path::Path) -> Arc
     region_of_version(RegionVersion::NEWEST, name, directory).await
 }
 
-/// Like [`named_region_of_one`], with this Region version.
+/// Like [`named_region_of_one`], with this Region version. A paused Region has only its operator.
 pub async fn region_of_version(
     version: RegionVersion,
     name: &str,
@@ -105,6 +105,9 @@ pub async fn region_and_authority(
     })
     .await
     .unwrap();
+    if version.is_paused() {
+        return (kms, authority);
+    }
     let kinds = ["administrator".to_owned(), "user".to_owned()];
     for user in [USER, BUSY] {
         kms.operate("CreatePrincipal", &operator, TIMEOUT, |call| {

@@ -172,30 +172,8 @@ async fn a_request_from_a_connection_of_a_replaced_authority_gets_no_answer() {
 }
 
 #[tokio::test]
-async fn a_link_of_an_earlier_version_gets_no_row_that_it_cannot_decode() {
-    let LinkedRegions { primary, replica, directory: _directory } = LinkedRegions::start().await;
-    let operator = caller(OPERATOR, Issuer::Own);
-    let users = [("/team:a/", "a"), ("/team-b/", "b")];
-    let arns = users.map(|(path, name)| format!("arn:aws:iam::111122223333:user{path}{name}"));
-    for ((path, name), arn) in users.into_iter().zip(&arns) {
-        let parameters = [("UserName", name), ("Path", path)];
-        let request = ActionRequest {
-            action: Action::named("CreateUser").unwrap(),
-            parameters: parameters.map(|(name, value)| (name.to_owned(), value.to_owned())).into(),
-        };
-        primary.call_action(&operator, &request, &Trace::default(), TIMEOUT).await.unwrap();
-        let created = primary.operate("CreateAccessKey", &operator, TIMEOUT, |call| {
-            primary.identities.create_access_key(call, arn, AccessKeyScope::LinkedRegions)
-        });
-        created.await.unwrap();
-    }
-    let request = ActionRequest {
-        action: Action::named("CreateOpenIDConnectProvider").unwrap(),
-        parameters: [("Url".to_owned(), "https://issuer.example".to_owned())].into(),
-    };
-    primary.call_action(&operator, &request, &Trace::default(), TIMEOUT).await.unwrap();
-    let [first, second] = arns;
-    let arns = [first, second, "arn:aws:iam::111122223333:oidc-provider/issuer.example".to_owned()];
+async fn a_link_with_a_region_below_version_18_is_paused_in_both_directions() {
+    let regions = Arc::new(LinkedRegions::start().await);
     let pull = PullRequest {
         awaits_backup: false,
         without_keys: false,
@@ -207,30 +185,70 @@ async fn a_link_of_an_earlier_version_gets_no_row_that_it_cannot_decode() {
         limit: 256,
         history: [0; 16],
     };
-    let (pull, id) = (RegionRequest::Pull(pull), replica.node().state().region_id());
-    for (version, expected) in [
-        (RegionVersion::GUARDS, [0, 3, 0]),
-        (RegionVersion::RECOVERY_KEYS, [3, 3, 0]),
-        (RegionVersion::NEWEST, [3, 3, 1]),
-    ] {
-        let page = loop {
-            let request = codec::encode_for(version, &pull).unwrap();
-            let sent = primary.links.handle_region_request(REPLICA.parse().unwrap(), id, request);
-            // The lease can expire on a busy machine.
-            match sent.await.map(|bytes| decode(&bytes).unwrap()) {
-                Ok(RegionResponse::Page(page)) => break page,
-                Ok(RegionResponse::NotLeader) => {}
-                Err(error) if error.code == ErrorCode::DependencyTimeoutException => {}
-                other => panic!("{other:?}"),
+    let (pull, id) = (RegionRequest::Pull(pull), regions.replica.node().state().region_id());
+    let answer = async |version| loop {
+        let (links, request) = (&regions.primary.links, codec::encode_for(version, &pull).unwrap());
+        // The lease can expire on a busy machine.
+        let sent = links.handle_region_request(REPLICA.parse().unwrap(), id, request).await;
+        match sent.map(|bytes| decode(&bytes).unwrap()) {
+            Ok(RegionResponse::NotLeader) => {}
+            Err(error) if error.code == ErrorCode::DependencyTimeoutException => {}
+            answer => break answer,
+        }
+        RealEnv.sleep(Duration::from_millis(50)).await;
+    };
+    let old = RegionVersion::new(17);
+    let error = answer(old).await.unwrap_err();
+    assert!(error.message.contains("the link is paused, because us-east-1"), "{error}");
+    let page = answer(RegionVersion::OLDEST_SERVED).await.unwrap();
+    assert!(matches!(page, RegionResponse::Page(_)), "{page:?}");
+
+    // The binary of the other Region rejects the request, or responds in its Region's version.
+    let too_new = Err(codec::CodecError::Schema(18).to_string());
+    for response in [too_new, Ok(codec::encode_for(old, &page).unwrap())] {
+        let (links, primary) = (&regions.replica.links, PRIMARY.parse().unwrap());
+        LocalRegion::links(&**links).update(&primary, |link| link.failing = None);
+        let is_reported = async {
+            let paused = "the link is paused, because eu-west-1";
+            while !links.link_status()[0].failing.as_ref().is_some_and(|it| it.contains(paused)) {
+                RealEnv.sleep(Duration::from_millis(20)).await;
             }
-            RealEnv.sleep(Duration::from_millis(50)).await;
         };
-        let rows = |arn: &String| {
-            page.principals.iter().filter(|one| one.principal.arn.as_str() == arn).count()
-                + page.entities.iter().filter(|one| one.arn == *arn).count()
-                + page.access_keys.iter().filter(|one| one.principal.as_str() == arn).count()
+        let pulls = async {
+            loop {
+                let transport = Arc::new(FixedResponse(response.clone()));
+                keyward_regions::pull(Arc::clone(links), transport, primary.clone()).await;
+                RealEnv.sleep(Duration::from_millis(20)).await;
+            }
         };
-        assert_eq!(arns.each_ref().map(rows), expected, "version {version}");
+        tokio::select! {
+            () = is_reported => {}
+            () = pulls => {}
+        }
+        assert!(regions.replica.node().state().peer_region(&primary).unwrap().is_unread());
+    }
+}
+
+/// A transport to a Region that always gives the same response.
+struct FixedResponse(Result<Vec<u8>, String>);
+
+impl RegionTransport for FixedResponse {
+    fn call(
+        &self,
+        _: Arc<PeerRegion>,
+        _: String,
+        _: Vec<u8>,
+        _: Duration,
+    ) -> BoxFuture<'_, Result<Vec<u8>, String>> {
+        Box::pin(std::future::ready(self.0.clone()))
+    }
+
+    fn needs_identity(&self, _: i64) -> bool {
+        false
+    }
+
+    fn set_identity(&self, _: Vec<Vec<u8>>, _: &[u8]) -> Result<(), String> {
+        Ok(())
     }
 }
 

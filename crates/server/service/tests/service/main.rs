@@ -13,7 +13,7 @@ mod key_stores;
 mod largest_inputs;
 mod linked_regions;
 mod load_shedding;
+mod pause;
 mod policies;
 mod records;
-mod retries;
 mod upgrade;

@@ -69,7 +69,8 @@ impl Tx<'_, BackupsPart> {
     pub(crate) fn note_restored(&mut self, positions: impl Iterator<Item = JournalPosition>) {
         if self.state.version() >= RegionVersion::JOURNAL {
             let restored = &mut Arc::make_mut(&mut self.state.journal).restored;
-            for position in positions {
+            // A state from before the journal has no position.
+            for position in positions.filter(|it| it.number > 0) {
                 restored.retain(|known| *known != position);
                 restored.push(position);
             }

@@ -10,6 +10,7 @@ mod aws_policies;
 pub(crate) mod break_glass;
 pub(crate) mod built_in;
 mod certificate_records;
+mod changing_roles;
 pub(crate) mod document;
 pub(crate) mod entity;
 pub(crate) mod holders;
@@ -48,6 +49,7 @@ pub use self::break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
 };
 pub use self::built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
+pub use self::changing_roles::ChangingRole;
 pub use self::document::{BoundPolicy, Document, closed_key_policy, default_key_policy};
 pub use self::entity::{Entity, EntityChange, PolicyVersion};
 pub use self::holders::Holders;

@@ -40,6 +40,14 @@ pub struct PeerRegion {
     pub is_lost: bool,
 }
 
+impl PeerRegion {
+    /// Returns whether no page of the other Region's feed was merged yet.
+    #[must_use]
+    pub fn is_unread(&self) -> bool {
+        (self.cursor, self.version) == Default::default()
+    }
+}
+
 table! {
     /// Linked Regions.
     PeerRegionsTable: PeerRegions = 13, "peer_regions" in links::LinksPart, since OLDEST,

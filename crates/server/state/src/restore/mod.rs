@@ -29,7 +29,7 @@ use std::sync::Arc;
 use keyward_model::lineage::{HistoryId, JournalPosition};
 use keyward_model::{
     CustomKeyStoreId, DomainKeyId, ErrorCode, KeyId, KeyMaterialId, KeyState, KmsError, NodeId,
-    PrincipalArn, Timestamp,
+    PrincipalArn, RegionVersion, Timestamp,
 };
 use keyward_sealed::{RootCopy, RootId, SealedToken};
 
@@ -87,6 +87,8 @@ pub struct RestorePlan {
     pub operator: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
     /// Makes the Region a rehearsal, with this authority.
     pub rehearsal: Option<RehearsalAuthority>,
+    /// Whether a backup at whose version the Region would pause gets the oldest version that is served.
+    pub raises_version: bool,
 }
 
 impl RestorePlan {
@@ -159,6 +161,10 @@ impl Tx<'_, State> {
         }
         let backup = self.state.clone();
         let timeline = Timeline::new(&backup, &plan.later);
+        // Before the merge, so that the rows of later sources fit. The timeline needs the backup as it was.
+        if plan.raises_version {
+            self.cluster().raise_version(RegionVersion::OLDEST_SERVED);
+        }
         self.give_up_nodes(plan);
         let mut ended = EndedAccess::default();
         self.end_temporary_access(&mut ended)?;
@@ -203,6 +209,10 @@ impl Tx<'_, State> {
             let parent = Some((backup.history_id(), backup.time));
             self.cluster()
                 .put_history_start(HistoryStart { parent, ..HistoryStart::clone(&start) });
+        }
+        if backup.version() < RegionVersion::GUARDS && self.state.version() >= RegionVersion::GUARDS
+        {
+            self.budgets().make_room_for_present_rows();
         }
         let is_whole = ended.merged.lost_keys.is_empty()
             && ended.merged.lost_materials.is_empty()

@@ -202,3 +202,20 @@ fn a_key_with_a_tombstone_is_detected() {
     let mixed = State::load(&store).expect("loads");
     assert_eq!(mixed.resurrected_key(), Some(key(3)));
 }
+
+#[test]
+fn a_restore_raises_every_paused_version_and_no_other() {
+    use keyward_state::RegionVersion;
+    for number in RegionVersion::OLDEST.number()..=RegionVersion::NEWEST.number() {
+        let version = RegionVersion::new(number);
+        let ((mut state, store), mut batch) = (region_of(version), Batch::default());
+        let plan = RestorePlan { raises_version: true, ..plan() };
+        restore(&mut state, &mut batch, &plan).expect("restored");
+        store.write(batch, true).expect("written");
+        assert_eq!(state.version(), version.max(RegionVersion::OLDEST_SERVED));
+        assert!(state.rank().is_some() && state.key(&key(2)).is_some(), "{version}");
+        let mut loaded = State::load(&store).expect("loads");
+        loaded.applied = state.applied;
+        assert!(loaded == state, "the store and memory differ at version {version}");
+    }
+}

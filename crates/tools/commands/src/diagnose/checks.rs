@@ -1,6 +1,5 @@
 //! The checks of `keyward diagnose`. Each returns at least one finding.
 
-use keyward_model::RegionVersion;
 use keyward_proto::v1;
 use keyward_terminal::output::date;
 use prost_types::Timestamp;
@@ -92,9 +91,6 @@ fn listed(what: &str, names: &[String]) -> String {
 pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     let (now, soon) = (facts.now, facts.now + i64::from(limits.expiry_days) * DAY);
     let status = facts.status.as_ref().ok();
-    let has = |version: RegionVersion| {
-        status.is_none_or(|it| Versions(it).region() >= version.number().into())
-    };
     let outside = facts.authorities.as_deref().unwrap_or_default();
     let has_outside = outside.iter().any(|one| one.trusted && seconds(one.not_after) > now);
     let mut all = Check::default();
@@ -102,9 +98,14 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     all.run(list::CHECK_CLOCKS, &facts.status, |_, _| {
         "Region time agrees with this machine's clock".to_owned()
     });
-    if has(RegionVersion::NODE_FACTS) {
-        all.run(list::CHECK_DISKS, &facts.status, disks);
+    if status.is_some_and(|status| Versions(status).is_paused()) {
+        // A paused Region does not serve the calls of the other checks.
+        all.run(list::CHECK_ROOTS, &facts.roots, roots);
+        all.run(list::CHECK_ROLES, &facts.trust, roles);
+        all.run(list::CHECK_UPGRADE, &facts.status, upgrade);
+        return all.finish(status);
     }
+    all.run(list::CHECK_DISKS, &facts.status, disks);
     all.run(list::CHECK_ROOTS, &facts.roots, roots);
     all.run(list::CHECK_KEY_MATERIAL, &facts.status, stored_material);
     if status.is_some_and(|status| status.rehearsal) {
@@ -116,30 +117,16 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
             );
             String::new()
         });
-    } else if has(RegionVersion::RECOVERY_KEYS) {
+    } else {
         all.run(list::CHECK_RECOVERY_KEY, &facts.recovery_key, |c, key| {
             recovery_key(c, key.as_ref())
         });
         all.run(list::CHECK_BACKUP, &facts.backup, |c, last| {
             backup(c, last.as_ref(), now, limits.backup_hours)
         });
-        // An earlier Region has no journal, and the check of its version advises the upgrade.
-        if has(RegionVersion::JOURNAL) {
-            all.run(list::CHECK_BACKUP_RULE, &facts.unstored, backup_rule);
-        }
-    } else {
-        for check in [list::CHECK_RECOVERY_KEY, list::CHECK_BACKUP] {
-            let detail = format!("needs Region version {}", RegionVersion::RECOVERY_KEYS);
-            all.findings.push(Finding { check, ..list::VERSION_TOO_OLD.finding(detail) });
-        }
+        all.run(list::CHECK_BACKUP_RULE, &facts.unstored, backup_rule);
     }
-    // Nodes of earlier versions would report nothing.
-    let knows_roles = |node: &v1::NodeStatus| {
-        !node.reachable || node.newest_region_version >= Some(RegionVersion::CLAIMS.number().into())
-    };
-    if status.is_none_or(|it| it.nodes.iter().all(knows_roles)) {
-        all.run(list::CHECK_ROLES, &facts.trust, roles);
-    }
+    all.run(list::CHECK_ROLES, &facts.trust, roles);
     all.run(list::CHECK_OPERATORS, &facts.principals, |c, all| operators(c, all, has_outside, now));
     all.run(list::CHECK_CERTIFICATES, &facts.principals, |c, all| certificates(c, all, now, soon));
     all.run(list::CHECK_AUTHORITIES, &facts.authorities, |c, all| authorities(c, all, soon));
@@ -152,7 +139,7 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     }
     all.run(list::CHECK_LINKS, &facts.links, links);
     all.run(list::CHECK_BUDGETS, &facts.budgets, |c, all| budgets(c, all));
-    if has(RegionVersion::KEY_STORES) && !facts.key_stores.as_ref().is_ok_and(Vec::is_empty) {
+    if !facts.key_stores.as_ref().is_ok_and(Vec::is_empty) {
         all.run(list::CHECK_KEY_STORES, &facts.key_stores, |c, all| key_stores(c, all));
     }
     all.run(list::CHECK_UPGRADE, &facts.status, upgrade);
@@ -247,7 +234,7 @@ fn roles(check: &mut Check, found: &crate::trust_findings::TrustFindings) -> Str
         ),
         (
             list::ROLE_CHANGING,
-            "roles that decide differently from Region version 14 on",
+            "roles that decide differently once the upgrade is finalized",
             &found.changing,
         ),
     ] {
@@ -475,7 +462,9 @@ fn key_stores(check: &mut Check, all: &[v1::KeyStoreStatus]) -> String {
 
 fn upgrade(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
     let versions = Versions(status);
-    if versions.is_pending() {
+    if versions.is_paused() {
+        check.add(list::VERSION_TOO_OLD, versions.summary().replace('\n', " "));
+    } else if versions.is_pending() {
         check.add(list::UPGRADE_PENDING, versions.summary());
     }
     versions.summary()

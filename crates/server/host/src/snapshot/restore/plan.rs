@@ -138,8 +138,14 @@ impl Plan {
             changes.rehearsal = first.rehearsal.clone();
             changes.operator = (first.operator.as_ref())
                 .map(|it| (it.arn.clone(), (it.issued.serial.clone(), it.issued.not_after)));
+            changes.raises_version = true;
             let (mut result, mut ended) =
                 preview_restore(state, &changes).map_err(Failure::from_error)?;
+            // Finalizing would refuse this too. The restore must succeed, so the Region starts paused.
+            if result.changing_roles(state.version()).iter().any(|role| role.is_open) {
+                changes.raises_version = false;
+                (result, ended) = preview_restore(state, &changes).map_err(Failure::from_error)?;
+            }
             let audit = AuditLosses::find(&trails, &result, &whole);
             changes.trail_ends.clone_from(&audit.ends);
             changes.disabled = &audit.keys_to_disable(&result) | &in_doubt;
@@ -163,6 +169,34 @@ impl Plan {
             })
         };
         Ok((RealEnv.blocking(work_out).await?, offline_hsm))
+    }
+
+    /// Returns what the operator must know if the backup's Region version is too old to be served.
+    pub fn version_warning(&self) -> Option<String> {
+        let (from, to) = (self.backup.state.version(), self.result.version());
+        if !from.is_paused() {
+            return None;
+        }
+        let roles = self.result.changing_roles(from);
+        let roles = roles.iter().filter(|role| role.is_open || !to.is_paused());
+        let roles = Vec::from_iter(roles.map(|role| role.arn.as_str())).join(", ");
+        if to.is_paused() {
+            return Some(format!(
+                "THE REGION STARTS PAUSED, at Region version {from}. At a later version, these roles \
+                 could admit every customer of their issuer: {roles}. Correct them with `keyward \
+                 role set-trust`, and run `keyward cluster upgrade finalize`."
+            ));
+        }
+        let mut warning = format!(
+            "The restore raises the Region version from {from} to {to}, so releases before 0.20.0 \
+             cannot run the restored Region."
+        );
+        if !roles.is_empty() {
+            warning += &format!(
+                " These roles test a claim that was ignored so far, and now decide differently: {roles}."
+            );
+        }
+        Some(warning)
     }
 
     /// Returns the keys that are known to be lost, or to have lost material or objects.
@@ -219,12 +253,6 @@ fn fitting_config(args: &RestoreArgs, facts: &RegionFacts) -> Result<Config, Fai
     if facts.timers != config.timers.timers() {
         return Err(timers_failure(facts.timers, config.timers));
     }
-    config.root.check_version(facts.version).map_err(|why| {
-        Failure::new(why).next(
-            "the snapshot is from before that: restore it with a root in a file, finalize, and then \
-             run `keyward root rotate`",
-        )
-    })?;
     Ok(config)
 }
 
