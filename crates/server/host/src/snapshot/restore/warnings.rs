@@ -14,6 +14,7 @@ use super::{RestoreArgs, StoreContents};
 /// Returns the warnings. The losses of keys come last, where a terminal shows them.
 pub fn warnings(args: &RestoreArgs, store: Option<&StoreContents>, plan: &Plan) -> Vec<String> {
     let mut warnings = if args.rehearsal { Vec::new() } else { follow_ups(args, plan) };
+    warnings.extend(plan.version_warning());
     warnings.extend(unadmitted_root(plan).or(other_root(plan)).filter(|_| !args.rehearsal));
     for (trail, why) in &plan.audit.damaged {
         let trail = trail.display();
@@ -214,8 +215,8 @@ fn follow_ups(args: &RestoreArgs, plan: &Plan) -> Vec<String> {
         ),
         (
             ended.has_exposed_secrets,
-            "THE SECRETS OF THIS BACKUP ARE EXPOSED: `keyward secrets replace` ran after it. From \
-             Region version 10 on, the Region begins to replace them at its start. Run `keyward \
+            "THE SECRETS OF THIS BACKUP ARE EXPOSED: `keyward secrets replace` ran after it. The \
+             Region begins to replace them at its start. Run `keyward \
              secrets replace`, and complete the steps that it lists.",
         ),
         (
