@@ -2,7 +2,9 @@
 
 import argparse
 import os
+import shutil
 import statistics
+import subprocess
 import sys
 import time
 import tomllib
@@ -45,6 +47,28 @@ def seconds_to_start(site: Any, binary: str, key: str) -> float:
     return seconds
 
 
+def seconds_on(data: Path, site: Any, binary: str, key: str) -> float:
+    """Starts the node on this copy of its data."""
+    moved = data.rename(site.node / "data")
+    seconds = seconds_to_start(site, binary, key)
+    moved.rename(data)
+    return seconds
+
+
+def copy_data(site: Any, baseline: str, binary: str) -> dict[str, Path]:
+    """Returns the data of each build. The later one does not serve the baseline's Region version."""
+    data, copies = site.node / "data", {baseline: site.node / "data-old", binary: site.node / "data-new"}
+    shutil.copytree(data, copies[baseline])
+    with processes.Process([binary, "server", "--config", site.node / "keyward.toml"], site.node / "start.log") as node:
+        finalize = [binary, "cluster", "upgrade", "finalize", "--yes"]
+        node.wait_until(
+            lambda: subprocess.run(finalize, env=site.env, capture_output=True, check=False).returncode == 0
+        )
+        node.stop()
+    data.rename(copies[binary])
+    return copies
+
+
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, epilog="example: %(prog)s old/keyward target/release/keyward")
     parser.add_argument("binaries", nargs=2, type=os.path.abspath, help="the baseline, and the binary to judge")
@@ -53,13 +77,14 @@ def main() -> None:
     if not 1 <= arguments.keys <= 1_000_000:
         parser.error("--keys must be from 1 to 1,000,000")
     os.environ["KEYWARD_LAZY_RSA_STOCK"] = "1"
-    # The baseline creates the Region, so that both builds can run its version.
+    # The baseline creates the Region, so that both builds can read its data.
     with support.Regions(arguments.binaries[0], names=[support.REGION]) as regions:
         site = history_support.Site(regions, support.REGION)
         key = create_keys(site, arguments.keys)
         regions._stop()
+        data = copy_data(site, *arguments.binaries)
         ways = [1, -1] * (ROUNDS // 2)
-        rounds = [[seconds_to_start(site, it, key) for it in arguments.binaries[::way]][::way] for way in ways]
+        rounds = [[seconds_on(data[it], site, it, key) for it in arguments.binaries[::way]][::way] for way in ways]
     old, new = (statistics.median(seconds) for seconds in zip(*rounds, strict=True))
     ratios = [after / before for before, after in rounds]
     ratio = statistics.median(ratios)

@@ -2,10 +2,6 @@
 
 import json
 import os
-import pathlib
-import re
-import shutil
-import subprocess
 import sys
 
 import pytest
@@ -13,7 +9,7 @@ from parity import each
 from parity.access import new_name
 from programs import program
 from s3_support import ALL_S3, LARGE, User
-from support import REGION, ROOT, run
+from support import REGION, run
 
 pytestmark = pytest.mark.integration
 NAMES = ["x y", "x+y", "x%20y", "100%", "a&b=c;d", "<é>'😀", "sub dir/#1,@$"]

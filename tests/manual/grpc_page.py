@@ -43,7 +43,8 @@ def row(found: re.Match[str], callers: dict[str, list[str]]) -> tuple[str, ...]:
         notes.append(f"Key states: {', '.join(states)}.")
     notes += ["Takes an alias."] * ("alias" in options) + ["Works across accounts."] * ("cross_account" in options)
     notes += ["Works on a node without a serving lease."] * ("without_lease" in options)
-    notes += [f"Needs Region version {options['since']}."] if "since" in options else []
+    # A Region below version 18 serves no operation.
+    notes += [f"Needs Region version {options['since']}."] if int(options.get("since", 0)) > 18 else []
     return f"`{found[2]}`", who, "yes" * ("changes" in options), " ".join(filter(None, notes))
 
 

@@ -33,7 +33,6 @@ impl RootStore for FixedRootStore {
         &self,
         _: String,
         _: Vec<PrincipalArn>,
-        _: keyward_state::RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>> {
         let Some(adding) = &self.adding else { return Self::reject() };
         adding.notify_one();

@@ -21,7 +21,6 @@ LATER_DATA = f"has Region version {NEW_VERSION}"
 FINALIZE = ["cluster", "upgrade", "finalize", "--yes"]
 
 
-
 @pytest.fixture
 def old():
     directory = subprocess.check_output([ROOT / "tests/upgrade/build-release.sh", LAST_RELEASE], text=True)
@@ -160,7 +159,7 @@ class Upgrade:
         self.load.step(f"{region.name}: all nodes are new, and nothing is finalized")
         self.load.wait_for_rounds()
         assert_version(region, new, OLD_VERSION)
-        assert region.operate(new, "cluster", "status")["UpgradePending"] 
+        assert region.operate(new, "cluster", "status")["UpgradePending"]
         wait_for_link_version(region, new, OLD_VERSION)
         self.load.keep(region, accepts(GrpcClient, RenewedPrincipal(region, new).renewed))
 

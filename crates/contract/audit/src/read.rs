@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
 
-use keyward_model::{DeniedBy, KmsError, Reason, RegionVersion, Timestamp, stored_texts};
+use keyward_model::{DeniedBy, Reason, Timestamp, stored_texts};
 use memchr::memmem::Finder;
 use serde::{Deserialize, Serialize};
 
@@ -101,18 +101,6 @@ pub struct Filter {
     /// Makes a page have the events that this account may read, instead of records. Nodes send it beside the filter too.
     #[serde(skip)]
     pub account: Option<keyward_model::AccountId>,
-}
-
-impl Filter {
-    /// Fails if a node of an earlier release could not read the filter.
-    pub fn require(&self, version: RegionVersion) -> Result<(), KmsError> {
-        match self.outcome {
-            Some(CallOutcome::Waiting(())) => {
-                version.require(RegionVersion::VOID_REQUESTS, "a search for calls that wait")
-            }
-            _ => Ok(()),
-        }
-    }
 }
 
 /// A record from the trail.

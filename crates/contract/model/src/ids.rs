@@ -391,13 +391,6 @@ impl PrincipalArn {
         }
     }
 
-    /// Returns whether the ARN has at most 256 characters, and its path only those of names. Before
-    /// Region version 6, nodes cannot decode any other ARN.
-    #[must_use]
-    pub fn has_simple_path(&self) -> bool {
-        has_simple_path(&self.0)
-    }
-
     /// Returns the account that the principal belongs to.
     #[must_use]
     pub fn account(&self) -> AccountId {
@@ -548,12 +541,11 @@ mod tests {
         ] {
             assert!(text.parse::<PrincipalArn>().is_err(), "{text}");
         }
-        let is_simple = |path: &str| {
-            let arn = format!("arn:aws:iam::111122223333:role/{path}/name").parse();
-            arn.ok().as_ref().map(PrincipalArn::has_simple_path)
+        let is_valid = |path: &str| {
+            format!("arn:aws:iam::111122223333:role/{path}/name").parse::<PrincipalArn>().is_ok()
         };
         let paths = ["a/b", "a:b", &"a".repeat(510), &"a".repeat(511)];
-        assert_eq!(paths.map(is_simple), [Some(true), Some(false), Some(false), None]);
+        assert_eq!(paths.map(is_valid), [true, true, true, false]);
     }
 
     #[test]

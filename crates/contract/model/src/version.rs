@@ -48,8 +48,6 @@ impl RegionVersion {
     pub const VOID_REQUESTS: Self = Self(18);
     /// Added the admitted kinds of roots, the free space of nodes, and calls to key stores through other nodes.
     pub const NODE_FACTS: Self = Self(18);
-    /// A policy can name an account as `arn:aws:sts::ACCOUNT:root`.
-    pub const STS_ROOTS: Self = Self(18);
     /// A command removes a limited number of expired outcomes.
     pub const GRADUAL_EXPIRY: Self = Self(18);
     /// Added objects, and the clients and the certificate of KMIP.
@@ -60,8 +58,6 @@ impl RegionVersion {
     pub const MISSING_OBJECTS: Self = Self(19);
     /// A late part of a Region's feed only restricts its principals.
     pub const LATE_FEEDS: Self = Self(18);
-    /// A node can ask its leader which linked Regions the Region has caught up with.
-    pub const CATCHING_UP: Self = Self(18);
     /// A primary Region proves that it has replicated a key to a Region that had deleted it.
     pub const REPLICA_PROOFS: Self = Self(18);
     /// A node's TLS key is sealed under its root.

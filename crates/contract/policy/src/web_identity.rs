@@ -19,7 +19,7 @@ pub struct WebIdentity<'a> {
     pub original_audiences: &'a [String],
     /// The values of `ISSUER:amr`.
     pub methods: &'a [String],
-    /// `None` in the calls of a session, and before Region version 14.
+    /// `None` in the calls of a session.
     pub further: Option<&'a FurtherClaims>,
 }
 

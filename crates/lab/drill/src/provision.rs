@@ -81,11 +81,8 @@ impl DevProcess {
         for name in ["REGION", "SEED", "CONTROL", "S3"] {
             command.env_remove(format!("KEYWARD_DEV_{name}"));
         }
-        // A drill that is killed, as at the timeout of a CI job, must leave its ports free. But 0.19.0
-        // would pass this variable on to its nodes, which then do not start.
-        if std::env::current_exe().is_ok_and(|own| own == command.as_std().get_program()) {
-            command.env(keyward_node::PARENT_VARIABLE, std::process::id().to_string());
-        }
+        // A drill that is killed, as at the timeout of a CI job, must leave its ports free.
+        command.env(keyward_node::PARENT_VARIABLE, std::process::id().to_string());
         let mut process = command
             .env(MARK_VARIABLE, OWN_MARK)
             .stdout(Stdio::piped())

@@ -168,7 +168,7 @@ pub enum Scene {
 
 impl Scene {
     /// All scenes.
-    pub const ALL: [Self; 61] = [
+    pub const ALL: [Self; 60] = [
         Self::RestartedVoter,
         Self::MissedLeader,
         Self::EarlyFence,

@@ -18,7 +18,6 @@ use keyward_pkcs11::TokenNotes;
 use keyward_raft::BoxFuture;
 use keyward_roots::{Needs, OpenedRoot, RootSpec, ShamirOptions, ShamirParts};
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
-use keyward_state::RegionVersion;
 use keyward_terminal::Failure;
 use keyward_terminal::output::errln;
 use parking_lot::Mutex;
@@ -526,11 +525,10 @@ impl RootStore for Roots {
         &self,
         spec: String,
         keepers: Vec<PrincipalArn>,
-        version: RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>> {
         Box::pin(async move {
             let _guard = self.change_lock.lock().await;
-            let mut spec: RootSpec = toml::from_str(&spec)
+            let spec: RootSpec = toml::from_str(&spec)
                 .map_err(|e| format!("invalid description of the root: {e}"))?;
             if let Some(path) = spec.relative_path() {
                 return Err(format!("{} is not an absolute path on the node", path.display()));
@@ -545,8 +543,6 @@ impl RootStore for Roots {
             let mut entries = self.entries.lock().clone();
             check_room(&spec, &entries)?;
             check_keepers(&spec, &keepers)?;
-            spec.check_version(version)?;
-            spec.add_at(version);
             let (wanted, allow_unlocked) = (spec.clone(), self.allow_unlocked);
             let opened = RealEnv
                 .blocking(move || wanted.open(true, allow_unlocked))
@@ -684,11 +680,10 @@ mod tests {
         let spec = spec.unwrap();
         let (ada, kim, lee) = (keeper("ada"), keeper("kim"), keeper("lee"));
         for named in [vec![], vec![ada.clone()], vec![ada.clone(), kim.clone(), lee.clone()]] {
-            let error = roots.add(spec.clone(), named, RegionVersion::NEWEST).await.err().unwrap();
+            let error = roots.add(spec.clone(), named).await.err().unwrap();
             assert!(error.contains("a keeper of its own"), "{error}");
         }
-        let root =
-            roots.add(spec, vec![ada.clone(), kim.clone()], RegionVersion::NEWEST).await.unwrap();
+        let root = roots.add(spec, vec![ada.clone(), kim.clone()]).await.unwrap();
         let id = root.identity().clone();
         let states = |roots: &Roots| -> Vec<ShareState> {
             roots.list()[0].shares.iter().map(|share| share.state).collect()

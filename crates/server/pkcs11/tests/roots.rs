@@ -177,7 +177,6 @@ impl TestToken {
             mechanism: None,
             root: None,
             notes: TokenNotes::default(),
-            reversible: false,
         }
     }
 

@@ -19,7 +19,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use crate::types::NodeEnv;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeyId, NodeId};
-use keyward_state::{Batch, Command, DiskCounter, Store, Table, codec};
+use keyward_state::{Batch, DiskCounter, Store, Table, codec};
 use openraft::entry::RaftEntry;
 use openraft::impls::EntryPayload;
 use openraft::raft::AppendEntriesRequest;
@@ -299,14 +299,6 @@ impl<E: NodeEnv> LogStore<E> {
         let cache = self.cache.lock();
         cache.purged.is_some_and(|purged| id.index <= purged.index)
             || cache.entries.get(&id.index).is_some_and(|entry| entry.log_id == id)
-    }
-
-    /// Returns whether an entry in memory, after index `after`, has a command that `matches`.
-    pub(crate) fn has_command_after(&self, after: u64, matches: impl Fn(&Command) -> bool) -> bool {
-        self.cache.lock().entries.range(after + 1..).any(|(_, entry)| match &entry.payload {
-            EntryPayload::Normal(proposal) => matches(&proposal.0.command),
-            _ => false,
-        })
     }
 
     /// Returns `limit` bytes of entries after index `after`, or the oldest ones in memory. The request

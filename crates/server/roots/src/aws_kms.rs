@@ -11,7 +11,6 @@ use clap::Args;
 use keyward_credentials::{Endpoint, Origin, Provider, Service, shown};
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RemoteCall, RemoteKey, RemoteRoot, RootBinding, RootError, RootFuture, RootId};
-use keyward_model::RegionVersion;
 use keyward_model::root_needs::{NEEDS_HEADER, parse_needs};
 use keyward_outgoing::with_retries;
 use keyward_terminal::Failure;
@@ -167,10 +166,6 @@ impl RootOptions for AwsKmsOptions {
 
     fn new_file(&self) -> Option<&Path> {
         Some(&self.path)
-    }
-
-    fn needs_version(&self) -> RegionVersion {
-        RegionVersion::KEY_STORES
     }
 }
 

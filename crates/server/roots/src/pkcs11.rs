@@ -7,7 +7,6 @@ use std::time::Duration;
 use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{EnvClock, RootError, RootId};
-use keyward_model::RegionVersion;
 use keyward_pkcs11::{
     PKCS11_TIMEOUT_DEFAULT, PinSource, Pkcs11Config, Pkcs11Error, Pkcs11Mechanism, Pkcs11Root,
     TokenName, TokenNotes, TokenReport, probe_token,
@@ -59,8 +58,6 @@ pub struct Pkcs11Options {
 struct Known {
     id: Option<RootId>,
     notes: TokenNotes,
-    /// Whether release 0.6.0 must be able to use the root.
-    reversible: bool,
 }
 
 const fn default_timeout() -> u64 {
@@ -68,18 +65,8 @@ const fn default_timeout() -> u64 {
 }
 
 impl RootSpec {
-    /// Prepares a root that is about to be added to a node of a Region with this version. Only the
-    /// token can tell whether the previous release could use it.
-    pub fn add_at(&mut self, version: RegionVersion) {
-        match self {
-            Self::Pkcs11(options) => options.known.reversible = version < RegionVersion::KEY_STORES,
-            Self::Tpm(options) => options.reversible = version < RegionVersion::AUDITORS,
-            _ => {}
-        }
-    }
-
     /// Returns what a root that was just opened has learned about its token, and removes the options
-    /// that these notes replace. Release 0.6.0 rejects those options, and ignores the notes.
+    /// that these notes replace.
     pub fn take_notes(&mut self) -> TokenNotes {
         let Self::Pkcs11(options) = self else { return TokenNotes::default() };
         options.mechanism = None;
@@ -91,7 +78,7 @@ impl RootSpec {
     pub fn with_notes(&self, id: &RootId, notes: &TokenNotes) -> Self {
         let mut spec = self.clone();
         if let Self::Pkcs11(options) = &mut spec {
-            options.known = Known { id: Some(id.clone()), notes: notes.clone(), reversible: false };
+            options.known = Known { id: Some(id.clone()), notes: notes.clone() };
         }
         spec
     }
@@ -117,7 +104,6 @@ impl Pkcs11Options {
             mechanism: self.mechanism,
             root,
             notes: self.known.notes.clone(),
-            reversible: self.known.reversible,
         })
     }
 
@@ -191,12 +177,5 @@ impl RootOptions for Pkcs11Options {
         let mechanism = self.known.notes.mechanism().map(|mechanism| format!(", {mechanism}"));
         let (name, mechanism) = (name.unwrap_or("?"), mechanism.unwrap_or_default());
         format!("token {name}, key {}{mechanism}", self.key_label)
-    }
-
-    fn needs_version(&self) -> RegionVersion {
-        match self.mechanism {
-            Some(mechanism) if !mechanism.is_in_earlier_releases() => RegionVersion::KEY_STORES,
-            _ => RegionVersion::OLDEST,
-        }
     }
 }

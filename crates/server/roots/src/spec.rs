@@ -10,7 +10,6 @@ use keyward_hsm::{
     ArgonParams, FileRoot, PassphraseRoot, RootError, RootProvider, SecretVec, ShamirRoot, Shares,
 };
 use keyward_input::{Bytes, Input, Kind, earlier_readings};
-use keyward_model::RegionVersion;
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -76,11 +75,6 @@ pub trait RootOptions {
     fn new_file(&self) -> Option<&Path> {
         None
     }
-
-    /// Returns the first Region version whose binaries can open this root.
-    fn needs_version(&self) -> RegionVersion {
-        RegionVersion::OLDEST
-    }
 }
 
 impl RootSpec {
@@ -121,12 +115,6 @@ impl RootSpec {
     /// Opens the root. With `create`, creates it if it does not exist. Blocks.
     pub fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
         self.options().open(create, allow_unlocked)
-    }
-
-    /// Fails if a node with this root could not go back to the binary of a Region's `version`.
-    pub fn check_version(&self, version: RegionVersion) -> Result<(), String> {
-        let needed = self.options().needs_version();
-        version.require(needed, "this kind of root").map_err(|error| error.message.to_string())
     }
 
     /// Returns the paths in the options.

@@ -10,7 +10,6 @@ use clap::Args;
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{RootBinding, RootError, RootFuture, Sealer, SecretVec, TpmRoot};
 use keyward_input::{Input, Kind};
-use keyward_model::RegionVersion;
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, oneshot};
@@ -54,10 +53,6 @@ pub struct TpmOptions {
     #[arg(long, value_name = "SECONDS", default_value_t = blocking::timeout_seconds())]
     #[serde(default = "blocking::timeout_seconds")]
     pub timeout_seconds: u64,
-    /// Whether release 0.14.0 must be able to use the root.
-    #[arg(skip)]
-    #[serde(skip)]
-    pub(super) reversible: bool,
 }
 
 impl TpmOptions {
@@ -101,10 +96,6 @@ impl RootOptions for TpmOptions {
 
     fn new_file(&self) -> Option<&Path> {
         Some(&self.path)
-    }
-
-    fn needs_version(&self) -> RegionVersion {
-        RegionVersion::KEY_STORES
     }
 }
 
@@ -166,15 +157,9 @@ impl TpmSealer {
     ) -> Result<Running<T>, RootError> {
         let (address, timeout) = (self.options.address(), self.timeout);
         let password_file = self.options.owner_password_file.clone();
-        let may_use_persistent_key = !self.options.reversible;
         let run = move || {
             let password = password_file.as_deref().map(read_password).transpose()?;
-            let tpm = Tpm {
-                address,
-                owner_password: password.unwrap_or_default(),
-                timeout,
-                may_use_persistent_key,
-            };
+            let tpm = Tpm { address, owner_password: password.unwrap_or_default(), timeout };
             work(&tpm).map_err(|error| failed(&tpm.address, &error))
         };
         let (sender, receiver) = oneshot::channel();

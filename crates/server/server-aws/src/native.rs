@@ -13,7 +13,6 @@ use keyward_api::{ActionResponse, ErrorDetail, Operation, Request, decode_json, 
 use keyward_model::limits::{ENCODING_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER, RETRY_WINDOW_MS};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_service::{SecretBody, Trace, uuid};
-use keyward_state::RegionVersion;
 use prost::Message;
 
 use crate::query;
@@ -95,8 +94,6 @@ pub(crate) fn response(
     if let Ok(region) = region.as_str().parse() {
         headers.insert(REGION_HEADER, region);
     }
-    if kms.node().state().version() >= RegionVersion::SAFE_RETRIES {
-        headers.insert(RETRY_WINDOW_HEADER, (RETRY_WINDOW_MS / 1000).into());
-    }
+    headers.insert(RETRY_WINDOW_HEADER, (RETRY_WINDOW_MS / 1000).into());
     response
 }

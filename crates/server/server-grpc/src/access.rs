@@ -10,7 +10,6 @@ use keyward_model::limits::{RETRY_WINDOW_HEADER, RETRY_WINDOW_MS};
 use keyward_proto::v1;
 use keyward_proto::v1::access_service_server::AccessService;
 use keyward_service::Kms;
-use keyward_state::RegionVersion;
 use tonic::Request;
 
 use crate::common::{
@@ -44,10 +43,8 @@ impl AccessService for AccessServiceHandler {
         };
         let result = result.map(|response| v1::CallActionResponse { json: response.0.to_string() });
         let mut response = respond(result, trace.request_id)?;
-        // A client asks for this before it retries a change, since earlier versions would repeat it.
-        if kms.node().state().version() >= RegionVersion::SAFE_RETRIES {
-            response.metadata_mut().insert(RETRY_WINDOW_HEADER, (RETRY_WINDOW_MS / 1000).into());
-        }
+        // A client asks for this before it retries a change.
+        response.metadata_mut().insert(RETRY_WINDOW_HEADER, (RETRY_WINDOW_MS / 1000).into());
         Ok(response)
     }
 }

@@ -39,6 +39,6 @@ pub(crate) fn list_message(list: BudgetList) -> v1::ListBudgetsResponse {
     v1::ListBudgetsResponse {
         budgets: list.budgets.into_iter().map(message).collect(),
         omitted_accounts: list.omitted_accounts as u64,
-        enforced: list.enforced,
+        enforced: true,
     }
 }

@@ -13,7 +13,7 @@ use keyward_model::limits::{
 };
 use keyward_model::{ErrorCode, KmsError};
 use keyward_service::{
-    Caller, EventSource, InvocationId, Kms, OperatorRequest, RejectedRequest, Trace, sha256,
+    Caller, EventSource, InvocationId, Kms, OperatorRequest, RejectedRequest, Trace,
 };
 use tonic::metadata::{AsciiMetadataValue, MetadataMap};
 use tonic::{Request, Response, Status};
@@ -221,7 +221,6 @@ pub(crate) fn operator_request(
         rpc,
         fields,
         parameters,
-        sha256: sha256(&zeroize::Zeroizing::new(request.get_ref().encode_to_vec())),
         trace: trace(request, kms.audit().next_request_id()),
         timeout: timeout(request),
     })

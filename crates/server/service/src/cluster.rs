@@ -121,7 +121,7 @@ impl<E: NodeEnv> Cluster<E> {
         })?;
         let authorities = outside::validate(&request.outside_authorities)?;
         if let Some(public_key) = &request.recovery_key {
-            recovery_key::validate(request.version, public_key)?;
+            recovery_key::validate(public_key)?;
         }
         let domain_key = self.host.hsm.generate_domain_key().await.map_err(|e| hsm_error(&e))?;
         let ca_private_key = self

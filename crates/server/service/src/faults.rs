@@ -9,7 +9,7 @@ use keyward_api::{KeyName, Operation};
 use keyward_model::limits::{FAULT_DELAY_MS_MAX, FAULT_RULE_SECONDS_MAX};
 use keyward_model::{ErrorCode, KeyId, KmsError, PrincipalArn, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, FaultEffect, FaultRule, RegionVersion, State};
+use keyward_state::{Command, FaultEffect, FaultRule, State};
 use parking_lot::Mutex;
 
 use crate::access::call::{Call, OperatorCall};
@@ -121,12 +121,7 @@ impl<E: NodeEnv> Faults<E> {
         call: OperatorCall,
         mut new: NewFaultRule,
     ) -> Result<Arc<FaultRule>, KmsError> {
-        call.state.version().require(RegionVersion::FAULT_RULES, "a fault rule")?;
-        if let FaultEffect::Error(code) = new.effect()?
-            && code > ErrorCode::XksProxyVpcEndpointServiceNotFoundException
-        {
-            call.state.version().require(RegionVersion::AUDITORS, code.name())?;
-        }
+        new.effect()?;
         if !self.is_allowed.load(Ordering::Relaxed) {
             return Err(KmsError::unsupported(
                 "this node allows no fault rules. In a Region for tests, set node.allow_fault_rules \
@@ -148,7 +143,7 @@ impl<E: NodeEnv> Faults<E> {
         let seconds = within("the duration in seconds", new.seconds, FAULT_RULE_SECONDS_MAX)?;
         let added = self.host.now();
         let rule = Arc::new(FaultRule {
-            id: hex::encode(self.host.new_id::<4>()),
+            id: hex::encode(self.host.random::<4>()),
             effect: new.effect()?,
             principal,
             key,

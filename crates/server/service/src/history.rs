@@ -5,9 +5,7 @@ use std::sync::Arc;
 
 use keyward_model::{ErrorCode, KeyId, KmsError, Region, key_arn};
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    Command, Conflicts, Destruction, HistoryId, HistoryStart, PeerRegion, RegionVersion,
-};
+use keyward_state::{Command, Conflicts, Destruction, HistoryId, HistoryStart, PeerRegion};
 
 use crate::access::call::OperatorCall;
 use crate::errors::not_initialized;
@@ -110,7 +108,6 @@ impl<E: NodeEnv> Kms<E> {
 
     /// Dismisses the first `count` conflicts that the Region ever had.
     pub async fn dismiss_conflicts(&self, call: OperatorCall, count: u64) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::HISTORIES, "the list of conflicts")?;
         let last = call.state.conflicts().count;
         if count > last {
             return Err(KmsError::validation(format!(

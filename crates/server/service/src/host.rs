@@ -16,9 +16,7 @@ use keyward_model::{
 };
 use keyward_raft::NodeEnv;
 use keyward_raft::{Node, ProposeError};
-use keyward_state::{
-    CallAttempt, Command, CommandId, Envelope, RegionVersion, Reply, State, codec,
-};
+use keyward_state::{CallAttempt, Command, CommandId, Envelope, Reply, State, codec};
 
 use crate::audit::authors::Authorship;
 use crate::audit::events::CommandEvent;
@@ -134,7 +132,7 @@ impl<E: NodeEnv> Host<E> {
         command: Command,
     ) -> Result<Reply, KmsError> {
         self.begin_feed_run(deadline).await?;
-        let authorship = Authorship::of(&command, self.node.state().version());
+        let authorship = Authorship::of(&command);
         self.commit(deadline, id, (call, authorship), command).await
     }
 
@@ -151,16 +149,17 @@ impl<E: NodeEnv> Host<E> {
     /// old copy, and linked Regions must be able to tell the changes that follow from lost ones.
     async fn begin_feed_run(&self, deadline: Duration) -> Result<(), KmsError> {
         let (state, id) = (self.node.state(), self.node.disk_counter_at_start().boot | 1);
-        if state.version() < RegionVersion::HISTORIES
-            || state.peer_regions().next().is_none()
+        let command = Command::BeginFeedRun { id };
+        if state.peer_regions().next().is_none()
             || state.feed_runs().iter().any(|run| run.id == id)
+            // A paused Region can be too old to record runs.
+            || codec::encode_for(state.version(), &command).is_none()
         {
             return Ok(());
         }
         drop(state);
         let command_id = u128::from(id).to_be_bytes();
-        let begun =
-            self.commit(deadline, command_id, (None, None), Command::BeginFeedRun { id }).await;
+        let begun = self.commit(deadline, command_id, (None, None), command).await;
         begun.map(drop).map_err(|_| no_change())
     }
 

@@ -35,14 +35,15 @@ pub(crate) enum AppRequest {
     Admitted,
     /// Asks for the end of the receiver's audit trail.
     TrailEnd,
-    /// Asks for the audit record of a call. The sender has authorized its caller.
+    /// No longer sent. It keeps the positions of the later variants.
     FindRecord { request_id: String, timeout: Duration },
     /// Asks the receiver to add its calls to the replicated totals of usage, and to report the last
     /// uses of keys, now.
     FlushUsage,
     /// Searches or verifies the receiver's audit trail. The sender has authorized the operator.
     ReadTrail { request: TrailRequest, timeout: Duration },
-    /// Like `FindRecord`. The search waits in the queue of this account, or else of the operators.
+    /// Asks for the audit record of a call. The sender has authorized its caller. The search waits in the
+    /// queue of this account, or else of the operators.
     FindRecordFor {
         request_id: String,
         timeout: Duration,

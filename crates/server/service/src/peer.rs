@@ -34,13 +34,7 @@ impl<E: NodeEnv> Kms<E> {
             AppRequest::Reseal { request, domain_keys } => {
                 self.cluster.reseal(from, &request, &domain_keys).await.map(AppResponse::Resealed)
             }
-            AppRequest::Faults(()) => {
-                let mut faults = self.cluster.own_faults();
-                if self.host.node.state().version() < keyward_state::RegionVersion::JOURNAL {
-                    faults.findings.clear();
-                }
-                Ok(AppResponse::Faults(faults))
-            }
+            AppRequest::Faults(()) => Ok(AppResponse::Faults(self.cluster.own_faults())),
             AppRequest::NodeKeys(()) => Ok(AppResponse::NodeKeys(self.cluster.keys_of_members())),
             AppRequest::Erase(history) => {
                 self.cluster.erase_own_data(history).await.map(AppResponse::Erased)
@@ -54,10 +48,7 @@ impl<E: NodeEnv> Kms<E> {
             AppRequest::Admitted => Ok(AppResponse::Admitted(self.links.is_admitted())),
             AppRequest::CaughtUp(()) => Ok(AppResponse::CaughtUp(self.links.caught_up_with())),
             AppRequest::TrailEnd => Ok(AppResponse::TrailEnd(self.host.audit.next_sequence())),
-            AppRequest::FindRecord { request_id, timeout } => {
-                let found = self.analyses.find_own_record(Searcher::Unnamed, request_id, timeout);
-                Ok(AppResponse::Record(found.await))
-            }
+            AppRequest::FindRecord { .. } => Err("this request is no longer served".to_owned()),
             AppRequest::FindRecordFor { request_id, timeout, account } => {
                 let searcher = account.map_or(Searcher::Operator, Searcher::Account);
                 let found = self.analyses.find_own_record(searcher, request_id, timeout);

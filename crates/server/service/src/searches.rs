@@ -16,8 +16,6 @@ use crate::host::Host;
 pub(crate) enum Searcher {
     Operator,
     Account(AccountId),
-    /// A caller of another node, before the Region has the version in which nodes name it.
-    Unnamed,
 }
 
 impl Searcher {

@@ -10,8 +10,8 @@ use std::time::Duration;
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::NodeEnv;
 use keyward_state::{
-    Command, DeletionSecret, NewSecrets, RegionKey, RegionVersion, ReplacementProgress,
-    ReplacementStep, SecretReplacement, SecretsCommand, State,
+    Command, DeletionSecret, NewSecrets, RegionKey, ReplacementProgress, ReplacementStep,
+    SecretReplacement, SecretsCommand, State,
 };
 
 use crate::access::call::OperatorCall;
@@ -57,7 +57,6 @@ impl<E: NodeEnv> Secrets<E> {
 
     /// Begins the replacement with this number, unless it has begun.
     pub async fn replace(&self, call: OperatorCall, number: u64) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::HISTORIES, "replacing the secrets")?;
         // The replacement belongs to the history that a recovery begins, without the lost nodes.
         self.host.until_recovered(call.deadline).await?;
         // The new domain key would wait for such a node, while the Region has no recovery key.

@@ -2,7 +2,6 @@
 
 use keyward_backup_file::Header;
 use keyward_client::{Client, Retry};
-use keyward_model::RegionVersion;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 
@@ -17,12 +16,6 @@ pub const HOW_TO_MERGE: &str = "merge it: see docs/operate/restore.md#merge-a-so
 const ATTEMPTS: u32 = 3;
 /// The most histories that a report can have. The newest are reported.
 const HISTORIES_MAX: usize = 256;
-
-/// Returns whether the snapshot's Region version keeps records of its backup stores, which a
-/// comparison needs.
-pub fn is_possible(header: &Header) -> bool {
-    header.region_version() >= RegionVersion::STORE_RECORDS
-}
 
 pub fn lost_backups(store: &str) -> Failure {
     Failure::new(format!("{store} has lost backups that the Region has recorded, so nothing is stored there"))

@@ -2,7 +2,6 @@
 
 use keyward_backup_file::Header;
 use keyward_client::{Client, Retry};
-use keyward_model::RegionVersion;
 use keyward_model::lineage::JournalPosition;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
@@ -20,11 +19,6 @@ pub async fn record(
     report: &mut Report,
 ) -> Result<Option<i64>, Failure> {
     let Stored { name, header, bytes, .. } = stored;
-    if header.region_version() < RegionVersion::RECOVERY_KEYS {
-        let warning = "the Region's metrics do not show this backup until its upgrade is finalized";
-        report.warnings.push(warning.to_owned());
-        return Ok(None);
-    }
     let request = v1::RecordBackupRequest {
         taken_ms: header.taken_ms,
         location: store.url(name),

@@ -108,8 +108,5 @@ async fn list(client: &Client, format: Format, account: Option<String>) -> Resul
     if listed.omitted_accounts > 0 {
         errln!("{} emptier accounts are not shown: use --account", listed.omitted_accounts);
     }
-    if !listed.enforced {
-        errln!("budgets apply only after `keyward cluster upgrade finalize`");
-    }
     Ok(())
 }

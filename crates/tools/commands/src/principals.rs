@@ -70,7 +70,7 @@ pub enum PrincipalCommand {
     /// Find principals by name and kind. Also for callers with iam:ListUsers or iam:ListRoles
     Search(PrincipalSearchArgs),
     /// List a principal's certificates by family: each one that an operator obtained, with its
-    /// renewals. Needs Region version 4
+    /// renewals
     #[command(after_help = "Example:
   keyward principal certificates arn:aws:iam::111122223333:user/orders")]
     Certificates {
@@ -98,8 +98,7 @@ has created the principal is lost, it applies the change when it comes back.")]
         #[command(flatten)]
         wait: WaitArgs,
     },
-    /// Revoke a certificate of a principal, and all others of its family. Renewals join a family
-    /// only if the Region has version 4 when they are made: revoke earlier ones one by one
+    /// Revoke a certificate of a principal, and all others of its family
     Revoke {
         /// ARN of the principal
         arn: String,

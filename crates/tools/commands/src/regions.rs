@@ -16,7 +16,6 @@ use keyward_terminal::{Failure, fields, row};
 use prost::Message;
 use serde_json::{Value, json};
 
-use crate::upgrade::VERSION_OF_0_1_0;
 use trust::TrustOptions;
 
 const BUNDLE: TokenFormat = TokenFormat { name: "peer bundle", prefix: "keyward-region-1." };
@@ -443,7 +442,7 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
                     UnshippedMilliseconds = link.unshipped_milliseconds,
                     Primaries = link.primaries,
                     HasChange = link.has_change,
-                    LinkVersion = link.link_version.max(VERSION_OF_0_1_0),
+                    LinkVersion = link.link_version,
                     Warning = trust::warning(&link.region, trust, exposed)
                 ];
                 fields.and(trust::fields(trust, exposed))
@@ -504,7 +503,7 @@ fn show_status(format: Format, status: &v1::DescribeRegionsResponse) {
                     Some(true) => "yes",
                     Some(false) => "no",
                 },
-                Version = link.link_version.max(VERSION_OF_0_1_0),
+                Version = link.link_version,
                 Failing = link.failing
             ]
         })

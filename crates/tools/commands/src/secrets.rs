@@ -19,7 +19,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 pub enum SecretsCommand {
     /// Replace the domain key, the certificate authority and the transfer key, end all sessions and
     /// invitations, and remove the recovery key. Continues a replacement that is incomplete. Exits
-    /// with 1 until it is complete. Needs Region version 10
+    /// with 1 until it is complete
     #[command(after_help = "Examples:
   keyward cluster remove 3        # first, if that node is in the wrong hands
   keyward secrets replace

@@ -11,9 +11,6 @@ use keyward_terminal::{Failure, fields, row};
 
 use crate::trust_findings::TrustFindings;
 
-/// Keyward 0.1.0 reports no Region versions, and runs only this one.
-pub const VERSION_OF_0_1_0: u32 = 3;
-
 const PAUSED: &str = "At this Region version, nodes of this release are paused: they serve no calls \
                       until the upgrade is finalized.";
 
@@ -40,23 +37,16 @@ pub struct Versions<'a>(pub &'a v1::ClusterStatusResponse);
 
 impl Versions<'_> {
     pub fn region(&self) -> u32 {
-        self.0.region_version.max(VERSION_OF_0_1_0)
-    }
-
-    /// Returns the newest Region version that a node can run. A node of 0.1.0 knows that only of
-    /// its like, and so does this command.
-    fn newest(node: &v1::NodeStatus) -> Option<u32> {
-        let own = RegionVersion::NEWEST.number().into();
-        node.newest_region_version.or(match node.version.as_str() {
-            "0.1.0" => Some(VERSION_OF_0_1_0),
-            env!("CARGO_PKG_VERSION") => Some(own),
-            _ => None,
-        })
+        self.0.region_version
     }
 
     /// Returns the newest Region version that some node can run.
     fn available(&self) -> u32 {
-        self.0.nodes.iter().filter_map(Self::newest).fold(self.region(), u32::max)
+        self.0
+            .nodes
+            .iter()
+            .filter_map(|node| node.newest_region_version)
+            .fold(self.region(), u32::max)
     }
 
     pub fn is_pending(&self) -> bool {
@@ -72,7 +62,7 @@ impl Versions<'_> {
     fn obstacles(&self) -> Vec<String> {
         let obstacle = |node: &v1::NodeStatus| {
             let name = format!("node {} at {}", node.node_id, node.address);
-            match Self::newest(node) {
+            match node.newest_region_version {
                 _ if !node.reachable => Some(format!("{name} does not respond")),
                 Some(newest) if newest < self.available() => Some(format!(
                     "{name} runs {}, which supports only Region version {newest}",
@@ -111,7 +101,7 @@ impl Versions<'_> {
                 Address = node.address,
                 Up = node.reachable,
                 Version = node.version,
-                NewestRegionVersion = Self::newest(node)
+                NewestRegionVersion = node.newest_region_version
             ]
         };
         let rows: Vec<_> = self.0.nodes.iter().map(row).collect();
@@ -152,7 +142,7 @@ pub async fn upgrade(
 async fn finalize(client: &Client, versions: &Versions<'_>, yes: bool) -> Result<u32, Failure> {
     let (current, available) = (versions.region(), versions.available());
     let own = u32::from(RegionVersion::NEWEST.number());
-    // The Region checks this too, but a node of 0.1.0 does not know the call.
+    // The Region checks this too, but only after a second person may have approved the call.
     let mut obstacles = versions.obstacles();
     if available == current && current < own && obstacles.is_empty() {
         let nodes = versions.0.nodes.iter();

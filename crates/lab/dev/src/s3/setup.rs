@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 
 use keyward_client::Retry;
 use keyward_env::{Env, RealEnv};
-use keyward_model::{ErrorCode, SERVICE_ARN_PREFIX};
+use keyward_model::SERVICE_ARN_PREFIX;
 use keyward_proto::v1;
 use keyward_terminal::{AtomicFile, Failure};
 use rcgen::{
@@ -79,13 +79,7 @@ async fn register(region: &DevRegion, arn: &str) -> Result<Zeroizing<String>, Fa
         ("ContextName", "aws:s3:arn"),
     ];
     let scope = scope.map(|(name, value)| (name.to_owned(), value.to_owned()));
-    // A Region whose upgrade is not finalized cannot store the limits.
-    if let Err(failure) =
-        retry::repeat(|| operator.call_action("SetServiceScope", scope.clone().into())).await
-        && !retry::has_code(&failure, ErrorCode::UnsupportedOperationException)
-    {
-        return Err(failure);
-    }
+    retry::repeat(|| operator.call_action("SetServiceScope", scope.clone().into())).await?;
     let key = create_access_key(&operator, arn).await?;
     let (id, secret) = (key.access_key_id, Zeroizing::new(key.secret_access_key));
     Ok(format!("access_key_id = \"{id}\"\nsecret_access_key = \"{}\"\n", *secret).into())

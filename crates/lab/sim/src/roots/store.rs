@@ -141,7 +141,6 @@ impl RootStore for SimRoots {
         &self,
         spec: String,
         _: Vec<PrincipalArn>,
-        _: keyward_state::RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>> {
         Box::pin(async move {
             let _guard = self.change_lock.lock().await;

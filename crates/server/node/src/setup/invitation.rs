@@ -7,7 +7,6 @@ use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_model::Region;
 use keyward_proto::v1;
-use keyward_state::RegionVersion;
 use keyward_terminal::Failure;
 use keyward_terminal::invitation::INVITATION;
 use prost::Message;
@@ -67,16 +66,6 @@ pub fn check(config: &Config, invited: &v1::InviteResponse) -> Result<(), Failur
             "node.region is {own}, but the invitation is for {region}"
         )));
     }
-    let version = RegionVersion::new(u8::try_from(invited.region_version).unwrap_or(u8::MAX));
-    config.root.check_version(version).map_err(|_| {
-        Failure::new(
-            "this kind of root needs a later Region version than the Region had when it invited",
-        )
-        .next(
-            "run `keyward cluster upgrade finalize` and create a new invitation, or join with a \
-             root in a file and run `keyward root rotate` later",
-        )
-    })?;
     match config.node.id.filter(|id| *id != invited.node_id) {
         None => Ok(()),
         Some(id) => Err(Failure::new(format!(

@@ -80,14 +80,12 @@ fn update_backup_gauges(state: &State, now: Timestamp) {
         .set(seconds(last.map(|it| it.taken)));
     metrics::gauge!("keyward_backup_audit_timestamp_seconds")
         .set(seconds(last.and_then(|it| it.audit_copied)));
-    if state.version() >= keyward_state::RegionVersion::JOURNAL {
-        let keyward_state::Journal { is_required, changes, materials, .. } = **state.journal();
-        metrics::gauge!("keyward_backup_rule_enabled").set(u8::from(is_required));
-        metrics::gauge!("keyward_backup_unstored_materials").set(materials.unstored() as f64);
-        metrics::gauge!("keyward_backup_unstored_material_age_seconds")
-            .set(materials.age_ms(now) as f64 / 1000.0);
-        metrics::gauge!("keyward_backup_lag_seconds").set(changes.age_ms(now) as f64 / 1000.0);
-    }
+    let keyward_state::Journal { is_required, changes, materials, .. } = **state.journal();
+    metrics::gauge!("keyward_backup_rule_enabled").set(u8::from(is_required));
+    metrics::gauge!("keyward_backup_unstored_materials").set(materials.unstored() as f64);
+    metrics::gauge!("keyward_backup_unstored_material_age_seconds")
+        .set(materials.age_ms(now) as f64 / 1000.0);
+    metrics::gauge!("keyward_backup_lag_seconds").set(changes.age_ms(now) as f64 / 1000.0);
 }
 
 /// Updates the metrics of each quota. The accounts and principals that a quota limits have no

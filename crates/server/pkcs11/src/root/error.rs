@@ -42,12 +42,6 @@ pub enum Pkcs11Error {
          token of its own"
     )]
     TokenOfStore(String),
-    /// The previous release could not open the root, and the Region may still return to it.
-    #[error(
-        "the previous release could not use this token as a root, because {0}: finalize the upgrade \
-         to Region version 9 first, with `keyward cluster upgrade finalize`"
-    )]
-    Irreversible(String),
     /// The root key is not in the token.
     #[error("the token has no key with the label {0:?}: create the root first")]
     KeyMissing(String),

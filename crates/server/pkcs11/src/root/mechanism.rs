@@ -78,12 +78,6 @@ impl Pkcs11Mechanism {
         Self::ALL.into_iter().find(|mechanism| mechanism.code() == code)
     }
 
-    /// Returns whether releases before 0.7.0 have this mechanism.
-    #[must_use]
-    pub const fn is_in_earlier_releases(self) -> bool {
-        matches!(self, Self::AesGcm | Self::AesKeyWrap | Self::AesKeyWrapPad)
-    }
-
     pub(super) const fn key_kind(self) -> KeyKind {
         match self {
             Self::AesGcm | Self::AesGcmTokenIv | Self::AesGcmAppendedIv => KeyKind::EncryptingAes,

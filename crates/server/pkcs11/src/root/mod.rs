@@ -89,8 +89,6 @@ pub struct Pkcs11Config {
     pub root: Option<RootId>,
     /// What the root has learned before. It adds to these notes for as long as it is open.
     pub notes: TokenNotes,
-    /// Whether to fail with [`Pkcs11Error::Irreversible`] if release 0.6.0 could not use the root.
-    pub reversible: bool,
 }
 
 /// Default of [`Pkcs11Config::timeout`].

@@ -37,7 +37,6 @@ pub(super) struct TokenConnector {
     pin: Pin,
     pin_retry: bool,
     pub(super) mechanism: Option<Pkcs11Mechanism>,
-    reversible: bool,
     notes: TokenNotes,
     /// The id of the root, once it is known.
     id: Mutex<Option<RootId>>,
@@ -75,19 +74,12 @@ impl TokenConnector {
             pin,
             pin_retry: config.pin_retry,
             mechanism: config.mechanism,
-            reversible: config.reversible,
             notes: config.notes,
             id: Mutex::new(config.root),
             claim: Mutex::default(),
             arena,
             entropy,
         })
-    }
-
-    /// Returns whether the root must remain usable by the earlier release. This applies only until
-    /// the root is first opened, so that it never keeps a node from reconnecting.
-    fn must_be_reversible(&self) -> bool {
-        self.reversible && !self.was_open()
     }
 
     pub(super) fn was_open(&self) -> bool {
@@ -111,11 +103,6 @@ impl TokenConnector {
             }
         };
         tokens.retain(|(_, info)| label.is_none_or(|label| info.label.as_str() == label));
-        if self.must_be_reversible() && tokens.len() > 1 && serial.is_some() {
-            return Err(
-                Pkcs11Error::Irreversible("several tokens have its label".to_owned()).into()
-            );
-        }
         let known: Vec<&String> = serial.into_iter().chain(&learned.serial).collect();
         let is_present = |serial: &str| tokens.iter().any(|(_, i)| i.serial.as_str() == serial);
         let home = known.iter().find(|serial| is_present(serial));
@@ -235,14 +222,8 @@ impl TokenConnector {
             _ => return Err(exists()),
         }
         let mut trial = self.trial(session, slot)?;
-        let listed = trial.candidates.len();
-        trial.candidates.retain(|mechanism| !self.reversible || mechanism.is_in_earlier_releases());
         let mut maker = KeyMaker::new(session, &*self.entropy, true);
         let Some((key, _)) = trial.with_new_key(&mut maker, label)? else {
-            if trial.candidates.len() < listed {
-                let why = "it needs a mechanism that is new in 0.7.0";
-                return Err(Pkcs11Error::Irreversible(why.to_owned()).into());
-            }
             return Err(trial.error(label).into());
         };
         match RootKey::find(session, label, None) {
@@ -301,10 +282,6 @@ impl TokenConnector {
         session: &Session,
         token: &Candidate,
     ) -> Result<(RootKey, Pkcs11Mechanism), SessionError> {
-        let irreversible = |why: String| Err(Pkcs11Error::Irreversible(why).into());
-        if self.must_be_reversible() && session.info()?.writes {
-            return irreversible("it has only read-write sessions".to_owned());
-        }
         let (label, expected) = (self.key_label.clone(), self.id.lock().clone());
         // If the objects of a token are missing, the token itself may be missing. So a new session
         // may help.
@@ -329,9 +306,6 @@ impl TokenConnector {
         trial.candidates.sort_by_key(|mechanism| Some(*mechanism) != learned.mechanism);
         match trial.with_key(&key, false) {
             None => Err(SessionError::Broken(trial.error(&label))),
-            Some(mechanism) if self.must_be_reversible() && !mechanism.is_in_earlier_releases() => {
-                irreversible(format!("it needs the mechanism {mechanism}"))
-            }
             Some(mechanism) => Ok((key, mechanism)),
         }
     }

@@ -5,9 +5,6 @@
 //! entries are a delayed append of the leader that wrote the last of them.
 //! `docs/decisions/0009-detecting-stale-disks.md` says why that is safe.
 
-use keyward_state::RegionVersion;
-
-use super::versions::sets_version;
 use super::*;
 use crate::types::LogId;
 
@@ -37,17 +34,7 @@ impl<E: NodeEnv> Node<E> {
     }
 
     fn may_fetch(&self) -> bool {
-        self.disks.is_verified() && !self.has_leader() && self.has_version(RegionVersion::GUARDS)
-    }
-
-    /// Returns whether the state or the log has reached `version`. A power cut can take the state
-    /// back, and it catches up only under a leader.
-    fn has_version(&self, version: RegionVersion) -> bool {
-        let state = self.visible.load();
-        let raises = |command: &Command| {
-            sets_version(command) && codec::version_of(&codec::encode(command)) >= version
-        };
-        state.version() >= version || self.log.has_command_after(state.applied, raises)
+        self.disks.is_verified() && !self.has_leader()
     }
 
     /// Appends entries of `member`'s log, until it offers no more or they do not fit.

@@ -297,9 +297,7 @@ impl<E: NodeEnv> Node<E> {
                     if on(Bug::GrantBesideFence) {
                         grant.fence = early_fence;
                     }
-                    if self.state().version() >= keyward_state::RegionVersion::JOURNAL {
-                        grant.time_lead_ms = self.time_lead_ms();
-                    }
+                    grant.time_lead_ms = self.time_lead_ms();
                     grant.counters = self.disks.known_counters().into_iter().collect();
                     grant
                 }))

@@ -173,6 +173,8 @@ impl<E: NodeEnv> Node<E> {
     }
 }
 
+/// A paused Region must record an outage too, if its version can. Otherwise that time would count
+/// towards the deletion of keys.
 fn records_jumps(state: &State) -> bool {
     state.region.as_ref().is_some_and(|facts| facts.version >= RegionVersion::JOURNAL)
 }

@@ -6,7 +6,7 @@ use keyward_state::RegionVersion;
 use super::*;
 
 /// Returns whether the command sets the Region's version. It has the schema of that version.
-pub(super) fn sets_version(command: &Command) -> bool {
+fn sets_version(command: &Command) -> bool {
     matches!(command, Command::InitializeRegion(_) | Command::FinalizeUpgrade { .. })
 }
 
@@ -45,10 +45,6 @@ impl<E: NodeEnv> Node<E> {
         let request = PeerRequest::Versions(());
         match self.call_peer(node, &BasicNode::new(address), &request, timeout).await? {
             PeerResponse::Versions(number) => Some(RegionVersion::new(number)),
-            // Only Keyward 0.1.0 does not know the request.
-            PeerResponse::Failed(why) if codec::is_schema_error(&why) => {
-                Some(RegionVersion::OLDEST)
-            }
             _ => None,
         }
     }

@@ -69,8 +69,6 @@ pub struct Tpm {
     pub owner_password: Zeroizing<Vec<u8>>,
     /// How long a socket may be silent, or the TPM busy. A device has its driver's timeouts.
     pub timeout: Duration,
-    /// Whether a new secret may be sealed under the key at 0x81000001, if the owner's password is missing.
-    pub may_use_persistent_key: bool,
 }
 
 impl Tpm {
@@ -79,9 +77,7 @@ impl Tpm {
         if !(1..=128).contains(&secret.len()) {
             return Err(TpmError::SecretLength);
         }
-        self.run(|link| {
-            commands::seal(link, &self.owner_password, secret, pcrs, self.may_use_persistent_key)
-        })
+        self.run(|link| commands::seal(link, &self.owner_password, secret, pcrs))
     }
 
     /// Returns the secret that was sealed.

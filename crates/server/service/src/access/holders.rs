@@ -5,15 +5,12 @@
 
 use keyward_authority::Issuer;
 use keyward_env::sabotage::{Bug, on};
-use keyward_state::{AccessKey, CertificateFamily, Holders, RegionVersion, SessionKind, State};
+use keyward_state::{AccessKey, CertificateFamily, Holders, SessionKind, State};
 
 use super::call::Caller;
 
-/// Returns who could hold the credential of an authenticated caller. Empty before Region version 5.
+/// Returns who could hold the credential of an authenticated caller.
 pub(crate) fn holders_of(state: &State, caller: &Caller) -> Holders {
-    if state.version() < RegionVersion::GUARDS {
-        return Holders::default();
-    }
     let (arn, principal) = (&caller.principal, state.principal(&caller.principal));
     let own = Holders::default().with([arn]);
     // Operators count as separate people when the rule is switched on, and so does what they obtain.

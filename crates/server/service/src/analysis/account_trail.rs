@@ -7,7 +7,6 @@ use keyward_api::responses::{EventPage, TrailStep};
 use keyward_audit::{Filter, Order, TokenFilter, event_name};
 use keyward_model::{EntityKind, ErrorCode, KeyId, KmsError, NodeId, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::RegionVersion;
 use keyward_usage::{Gap, GapKind, time_text};
 
 use super::Analyses;
@@ -25,7 +24,6 @@ impl<E: NodeEnv> Analyses<E> {
         let mut filter = ctx.event_filter()?;
         filter.name = filter.name.as_deref().map(|name| event_name(name).to_owned());
         filter.check()?;
-        filter.require(ctx.state.version())?;
         let period = (filter.since, filter.until);
         let (token, is_known) = (filter.token.clone(), filter.check_unmatched());
         let request = TrailRequest::Events(Box::new((ctx.account, filter, token)));
@@ -75,7 +73,6 @@ impl<E: NodeEnv> Analyses<E> {
         trails: &Trails<E>,
         request: TrailRequest,
     ) -> Result<(NodeId, Option<TrailResponse>), KmsError> {
-        ctx.state.version().require(RegionVersion::AUDITORS, ctx.request.action.name())?;
         let node = match ctx.request.get(p::NodeId).and_then(|text| text.parse().ok()) {
             None if ctx.request.get(p::Marker).is_some() => {
                 return Err(KmsError::validation("a Marker needs the NodeId of its response"));

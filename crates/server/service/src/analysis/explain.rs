@@ -13,7 +13,6 @@ use keyward_audit::{Audience, RecordedToken};
 use keyward_model::ground::{Ground, Label, Part};
 use keyward_model::{AccountId, DeniedBy, KmsError, Reason, stored_texts};
 use keyward_raft::NodeEnv;
-use keyward_state::RegionVersion;
 use serde_json::Value as Json;
 
 use super::Analyses;
@@ -36,13 +35,10 @@ impl<E: NodeEnv> Analyses<E> {
         let left = self.host.remaining(ctx.deadline);
         let searcher = Searcher::of(&ctx.requester);
         let to_peer = move |request_id, timeout| match searcher {
-            _ if ctx.state.version() < RegionVersion::GUARDS => {
-                AppRequest::FindRecord { request_id, timeout }
-            }
             Searcher::Account(id) => {
                 AppRequest::FindRecordFor { request_id, timeout, account: Some(id) }
             }
-            _ => AppRequest::FindRecordFor { request_id, timeout, account: None },
+            Searcher::Operator => AppRequest::FindRecordFor { request_id, timeout, account: None },
         };
         let search = |member: keyward_raft::Member| async move {
             let (request_id, timeout) = (id.clone(), left / 2);

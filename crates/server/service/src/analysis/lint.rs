@@ -6,9 +6,7 @@ use keyward_api::request_review::Warning;
 use keyward_model::AccountId;
 use keyward_model::ground::Spot;
 use keyward_policy::{PolicyKind, PrincipalName, issuer_of};
-use keyward_state::{
-    BoundPolicy, Document, Entity, HomeId, RegionVersion, State, is_later_built_in,
-};
+use keyward_state::{BoundPolicy, Document, Entity, HomeId, State};
 
 use super::policies::kms_actions;
 use crate::access::authorize::principals;
@@ -158,34 +156,6 @@ impl Linter<'_> {
             .flat_map(|(document, is_managed)| self.document(document, is_managed))
             .collect();
         warnings.extend(entity.trust.iter().flat_map(|trust| self.bound(trust)));
-        warnings.extend(self.older_region(entity));
         warnings
-    }
-
-    /// Reports an entity with a policy that this Region or a linked one does not understand.
-    fn older_region(&self, entity: &Entity) -> Option<Warning> {
-        let peers = self.state.peer_regions();
-        let peer = peers
-            .filter(|peer| [self.state.region_id(), peer.region_id].contains(&entity.home))
-            .min_by_key(|peer| peer.version)
-            .filter(|peer| peer.version < RegionVersion::WEB_IDENTITY)?;
-        let trust = entity.trust.as_ref().map(|trust| &trust.document);
-        let mut documents = entity.inline.values().chain(entity.document()).chain(trust);
-        let (policy, needed) =
-            match entity.references().find(|arn| is_later_built_in(arn, peer.version)) {
-                Some(arn) => (arn.as_str(), RegionVersion::SAFE_RETRIES),
-                None => documents.find_map(|document| {
-                    Some((
-                        document.name(),
-                        document.needs().filter(|needed| peer.version < needed.0)?.0,
-                    ))
-                })?,
-            };
-        let message = format!(
-            "{policy} needs Region version {needed}, and the link with {} has version {}. In the older \
-             Region, that policy denies everything. Upgrade that Region.",
-            peer.region, peer.version
-        );
-        Some(warning("older-region", self.resource, &message))
     }
 }

@@ -11,7 +11,6 @@ use keyward_api::responses::{KeyCaller, Places, ReviewPage, ReviewedKey, SetId, 
 use keyward_api::{Operation, Plane};
 use keyward_model::{KeyId, KmsError, PrincipalArn};
 use keyward_raft::NodeEnv;
-use keyward_state::RegionVersion;
 use keyward_usage::Hour;
 
 use self::decider::{Can, Decider};
@@ -34,7 +33,6 @@ impl<E: NodeEnv> Analyses<E> {
         &self,
         ctx: &ActionContext<'_>,
     ) -> Result<ActionResponse, KmsError> {
-        ctx.state.version().require(RegionVersion::AUDITORS, "an access review")?;
         let after = resolve::marker('r', ctx.request.get(p::Marker))?;
         let limit = ctx.request.number(p::MaxItems).unwrap_or(PAGE_KEYS) as usize;
         let keys = ctx.state.list_keys(ctx.account, after, limit).items;

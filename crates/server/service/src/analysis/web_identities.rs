@@ -31,7 +31,7 @@ pub(super) fn trust_check<'a>(
         now: requester.now,
         client: None,
         role,
-        identity: presented(requester.state, identity, further),
+        identity: presented(identity, further),
         action: ASSUME_ROLE_WITH_WEB_IDENTITY,
         parameters: &NoParameters,
     }

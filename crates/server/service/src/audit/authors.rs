@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use keyward_raft::Witnessed;
-use keyward_state::{Author, BackupCommand, Command, Place, RegionVersion, State};
+use keyward_state::{Author, BackupCommand, Command, Place, State};
 use parking_lot::Mutex;
 
 tokio::task_local! {
@@ -48,13 +48,11 @@ impl Authorship {
     }
 
     /// Like [`Self::pending`], but returns `None` for commands that are only internal bookkeeping.
-    pub(crate) fn of(command: &Command, version: RegionVersion) -> Option<Arc<Self>> {
+    pub(crate) fn of(command: &Command) -> Option<Arc<Self>> {
         match command {
             Command::ChangeNothing { .. }
             | Command::Backup(BackupCommand::Probe | BackupCommand::Confirm(_)) => None,
-            Command::UseApproval(_) | Command::ConsentToBreakGlass { .. } => {
-                Self::pending().filter(|_| version >= RegionVersion::RETIREMENT)
-            }
+            Command::UseApproval(_) | Command::ConsentToBreakGlass { .. } => Self::pending(),
             _ => Self::pending().filter(|_| !command.is_preliminary()),
         }
     }

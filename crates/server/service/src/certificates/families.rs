@@ -7,9 +7,7 @@ use keyward_authority::CERTIFICATE_BACKDATED_MS;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    CertificateFamily, CertificateRecord, Command, Holders, PrincipalKinds, RegionVersion,
-};
+use keyward_state::{CertificateFamily, CertificateRecord, Command, Holders, PrincipalKinds};
 
 use super::Certificates;
 use crate::access::call::OperatorCall;
@@ -30,10 +28,10 @@ pub struct ListedFamily {
 }
 
 /// Returns the longest lifetime of the caller's next certificate in seconds: that of the first one
-/// of its family. `None` before Region version 5.
+/// of its family.
 pub(super) fn family_lifetime(call: &OperatorCall, now: Timestamp) -> Option<u32> {
     let OperatorCall { state, caller, .. } = call;
-    if state.version() < RegionVersion::GUARDS || on(Bug::RenewalOutlivesSource) {
+    if on(Bug::RenewalOutlivesSource) {
         return None;
     }
     let record =
@@ -90,8 +88,6 @@ impl<E: NodeEnv> Certificates<E> {
     ) -> Result<Vec<ListedFamily>, KmsError> {
         let arn = principal_arn(arn)?;
         let state = call.state;
-        let needed = RegionVersion::CERTIFICATE_FAMILIES;
-        state.version().require(needed, "listing certificate families")?;
         let own = state.principal(&arn).map(|own| &**own);
         let foreign = state.foreign_principals_named(&arn).map(|row| &row.principal);
         let principals: Vec<_> = own.into_iter().chain(foreign).collect();

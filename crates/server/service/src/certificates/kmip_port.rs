@@ -6,7 +6,7 @@ use std::time::Duration;
 use keyward_authority::{Authority, KmipHolder, fingerprint};
 use keyward_hsm::{AuthorityKey, SealedToken};
 use keyward_model::limits::KMIP_CERTIFICATE_DAYS;
-use keyward_model::{KmsError, RegionVersion, Timestamp};
+use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{ObjectCommand, PortCertificate, State};
 use rcgen::PublicKeyData;
@@ -149,7 +149,6 @@ impl<E: NodeEnv> Certificates<E> {
         has_new_authority: bool,
         deadline: Duration,
     ) -> Result<(), KmsError> {
-        state.version().require(RegionVersion::OBJECTS, "KMIP")?;
         check_names(&names)?;
         let (host, facts) = (&*self.host, state.region.as_ref().ok_or_else(not_initialized)?);
         let (domain_key, entropy, now) =

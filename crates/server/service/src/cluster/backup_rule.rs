@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keyward_model::KmsError;
 use keyward_raft::NodeEnv;
-use keyward_state::{BackupCommand, Journal, JournalPosition, Lookup, RegionVersion, State};
+use keyward_state::{BackupCommand, Journal, JournalPosition, Lookup, State};
 
 use super::Cluster;
 use super::last_backup::{check_text, require_job};
@@ -22,7 +22,6 @@ impl<E: NodeEnv> Cluster<E> {
         is_required: bool,
         reason: &str,
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "the backup rule")?;
         if !is_required || !reason.is_empty() {
             check_text("Reason", reason.trim())?;
         }
@@ -55,7 +54,6 @@ impl<E: NodeEnv> Cluster<E> {
         &self,
         call: OperatorCall,
     ) -> Result<(Arc<State>, Option<&'static str>), KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "the status of backups")?;
         let blocked = match (call.state.journal().is_required, &call.state.recovery_key) {
             (false, _) => None,
             (true, None) => Some("the Region has no recovery key"),
@@ -71,7 +69,6 @@ impl<E: NodeEnv> Cluster<E> {
         call: OperatorCall,
         position: JournalPosition,
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "confirming a backup")?;
         require_job(&call)?;
         let confirmation = match self.look_up(&call, position).await? {
             Lookup::Passed(confirmation) => confirmation,

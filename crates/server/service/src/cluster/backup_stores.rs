@@ -5,9 +5,7 @@ use std::sync::atomic::Ordering;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{ErrorCode, KmsError};
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    BackupCommand, HistoryId, JournalPosition, Lookup, Place, RegionVersion, State, StoreRecord,
-};
+use keyward_state::{BackupCommand, HistoryId, JournalPosition, Lookup, Place, State, StoreRecord};
 
 use super::Cluster;
 use super::last_backup::check_text;
@@ -74,7 +72,6 @@ impl<E: NodeEnv> Cluster<E> {
         store: &str,
         histories: Vec<StoredHistory>,
     ) -> Result<StoreComparison, KmsError> {
-        call.state.version().require(RegionVersion::STORE_RECORDS, "reporting a store")?;
         validate(store, &histories)?;
         self.host.until_recovered(call.deadline).await?;
         let began_history = self.notice_old_disks(&call, &histories).await?;
@@ -167,7 +164,6 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Forgets what jobs have reported of a store.
     pub async fn adopt_store(&self, call: OperatorCall, store: &str) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::STORE_RECORDS, "adopting a store")?;
         check_text("Store", store)?;
         if call.state.store_records().iter().all(|it| it.store != store) {
             let why = format!("no job has reported the store {store}: see `keyward backup status`");

@@ -7,8 +7,7 @@ use keyward_raft::NodeEnv;
 use keyward_raft::{POSITION_ROW, StatePosition};
 use keyward_snapshot::{Header, JournalRange, PART_BYTES_MAX, SnapshotError, Writer};
 use keyward_state::{
-    Command, Journal, JournalPosition, RegionSummary, RegionVersion, Reply, State, StoreSnapshot,
-    Table,
+    Command, Journal, JournalPosition, RegionSummary, Reply, State, StoreSnapshot, Table,
 };
 
 use super::Cluster;
@@ -42,7 +41,6 @@ impl<E: NodeEnv> Cluster<E> {
         after: JournalPosition,
         is_stopping: &(dyn Fn() -> bool + Sync),
     ) -> Result<Changes, KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "continuous backup")?;
         self.catch_up_with(&call, after).await?;
         let (node, wait) = (&self.host.node, WAIT_MAX.min(self.host.remaining(call.deadline) / 2));
         // A node that drains must not make the job call in a tight loop.
@@ -76,7 +74,6 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Returns a part without rows, whose header has the heads of the members' audit chains.
     pub async fn sign_audit_heads(&self, call: OperatorCall) -> Result<Vec<u8>, KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "signing the audit chains")?;
         let (sealing, audit_heads) =
             (self.prepare_sealing(&call.state).await?, audit_heads(&call.state));
         let write = move |rows: &dyn StoreSnapshot, at: &StatePosition| {

@@ -5,9 +5,7 @@ use std::time::Duration;
 
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    BackupCommand, BackupRecord, Command, JournalPosition, Lookup, RegionVersion, Retention,
-};
+use keyward_state::{BackupCommand, BackupRecord, Command, JournalPosition, Lookup, Retention};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
@@ -56,9 +54,7 @@ pub enum SinceBackup {
 /// identity.
 pub(super) fn require_job(call: &OperatorCall) -> Result<(), KmsError> {
     let (state, caller) = (&call.state, &call.caller.principal);
-    if state.version() < RegionVersion::VOID_REQUESTS
-        || state.approval_rule().is_none()
-        || state.principal(caller).is_some_and(|it| it.kinds.backup)
+    if state.approval_rule().is_none() || state.principal(caller).is_some_and(|it| it.kinds.backup)
     {
         return Ok(());
     }
@@ -81,7 +77,6 @@ impl<E: NodeEnv> Cluster<E> {
         call: OperatorCall,
         stored: StoredBackup,
     ) -> Result<Timestamp, KmsError> {
-        call.state.version().require(RegionVersion::RECOVERY_KEYS, "recording a backup")?;
         require_job(&call)?;
         let StoredBackup { taken, location, bytes, has_recovery_key, has_audit } = stored;
         check_text("Location", &location)?;
@@ -114,7 +109,6 @@ impl<E: NodeEnv> Cluster<E> {
         store: &str,
         (oldest, kept_ms): (Timestamp, Option<i64>),
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "recording a retention")?;
         check_text("Store", store)?;
         if oldest.0 <= 0 || kept_ms.is_some_and(|ms| !(1..=KEPT_MS_MAX).contains(&ms)) {
             return Err(KmsError::validation(
@@ -137,7 +131,6 @@ impl<E: NodeEnv> Cluster<E> {
         position: Option<JournalPosition>,
     ) -> Result<SinceBackup, KmsError> {
         let state = &call.state;
-        state.version().require(RegionVersion::HISTORIES, "checking the last backup")?;
         if stored.0 <= 0 {
             return Err(KmsError::validation("StoredMs must be what RecordBackup has returned"));
         }

@@ -4,7 +4,6 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use keyward_env::sabotage::{Bug, on};
-use keyward_hsm::RootKind;
 use keyward_model::{ErrorCode, KmsError, NodeId, Reason};
 use keyward_raft::CLOCK_OFFSET_MAX_MS;
 use keyward_raft::NodeEnv;
@@ -142,10 +141,6 @@ impl<E: NodeEnv> Cluster<E> {
             invalid_state(format!("node {node} cannot be added: it did not report its version"))
         })?;
         check_joining_version(&self.host.node.state(), newest)?;
-        if [RootKind::Tpm, RootKind::AwsKms].iter().any(|kind| kind.is_of(&root)) {
-            let version = self.host.node.state().version();
-            version.require(keyward_state::RegionVersion::KEY_STORES, &format!("root {root}"))?;
-        }
         let no_removal = self.removals.write().await;
         if self.host.node.state().was_removed(node) {
             return Err(invalid_state(format!(

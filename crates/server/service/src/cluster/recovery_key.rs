@@ -7,7 +7,7 @@ use keyward_hsm::{Export, Hsm, check_recovery_key};
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_snapshot::{Recovery, SnapshotError};
-use keyward_state::{Command, RecoveryKey, RegionFacts, RegionSummary, RegionVersion, State};
+use keyward_state::{Command, RecoveryKey, RegionFacts, RegionSummary, State};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use super::Cluster;
@@ -25,9 +25,8 @@ pub(super) struct Recipient {
     record: Box<dyn Fn(usize) + Send + Sync>,
 }
 
-/// Checks the public part of a recovery key for a Region of this version.
-pub(super) fn validate(version: RegionVersion, public_key: &[u8]) -> Result<(), KmsError> {
-    version.require(RegionVersion::RECOVERY_KEYS, "a recovery key")?;
+/// Checks the public part of a recovery key.
+pub(super) fn validate(public_key: &[u8]) -> Result<(), KmsError> {
     check_recovery_key(public_key).map_err(|error| KmsError::validation(error.to_string()))
 }
 
@@ -40,7 +39,7 @@ impl<E: NodeEnv> Cluster<E> {
         public_key: &[u8],
         pin: Option<&str>,
     ) -> Result<(), KmsError> {
-        validate(call.state.version(), public_key)?;
+        validate(public_key)?;
         let facts = call.state.region.as_ref().ok_or_else(not_initialized)?;
         if call.state.is_exposed_recovery_key(public_key) {
             return Err(KmsError::validation(

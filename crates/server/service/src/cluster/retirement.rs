@@ -10,7 +10,7 @@ use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::AsyncRuntime;
 use keyward_raft::Member;
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, NodeKey, RegionVersion};
+use keyward_state::{Command, NodeKey};
 
 use super::Cluster;
 use super::status::STATUS_TIMEOUT;
@@ -41,7 +41,6 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Retires a running node.
     pub async fn retire_node(&self, call: OperatorCall, node: NodeId) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::RETIREMENT, "retiring a node")?;
         if self.host.node.leader_id() == Some(node) {
             self.check_retirement(node).await?;
             self.host.run_on_leader(LeaderCommand::Transfer { to: None }, call.deadline).await?;
@@ -75,7 +74,7 @@ impl<E: NodeEnv> Cluster<E> {
                     "node {id} does not respond: start it, or run `keyward cluster remove {id}` if it is lost"
                 ));
             }
-            let faults = self.faults_of(member, state.version()).await;
+            let faults = self.faults_of(member).await;
             let has_keys = state.roots_of(*id).any(|root| {
                 state.domain_keys_without(&root.id).is_empty()
                     && !faults.failing_roots.contains(&root.id.to_string())

@@ -13,7 +13,7 @@ use keyward_hsm::{HsmError, ROOTS_MAX, RootHealth, RootId, RootProvider, SecretV
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, RegionVersion, RootKinds, State};
+use keyward_state::{Command, RootKinds, State};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
@@ -51,13 +51,11 @@ pub trait RootStore: Send + Sync + 'static {
     fn list(&self) -> Vec<StoredRoot>;
 
     /// Opens or creates the root that `spec` describes, and records it. A split root has one share
-    /// for each of the `keepers`. It fails if the binaries of the Region's `version` could not open
-    /// the root. The error says what failed, and then nothing was recorded.
+    /// for each of the `keepers`. The error says what failed, and then nothing was recorded.
     fn add(
         &self,
         spec: String,
         keepers: Vec<PrincipalArn>,
-        version: RegionVersion,
     ) -> BoxFuture<'_, Result<Arc<dyn RootProvider>, String>>;
 
     /// Returns the provider that `spec` names, without opening or creating anything.
@@ -154,7 +152,6 @@ impl<E: NodeEnv> Cluster<E> {
         call: OperatorCall,
         kinds: &[String],
     ) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::NODE_FACTS, "admitting kinds of root")?;
         let command = Command::SetRootKinds(RootKinds::new(kinds)?);
         self.host.change(call.deadline, command).await.map(drop)
     }
@@ -174,8 +171,7 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    /// Returns the shares of all split roots. Omits nodes that do not respond or that run an
-    /// earlier version.
+    /// Returns the shares of all split roots. Omits nodes that do not respond.
     pub async fn all_shares(&self, call: OperatorCall) -> BTreeMap<RootId, Vec<RootShare>> {
         let (members, deadline) = (self.host.node.members(), self.host.boot_now() + LIST_TIMEOUT);
         let requests = members.iter().map(|member| {
@@ -238,11 +234,9 @@ impl<E: NodeEnv> Cluster<E> {
                     .map_err(|(why, reason)| invalid_state(why).because(reason))?;
                 Ok(RootResponse::Progress(submitted, required))
             }
-            RootCommand::NextShare { root } => Err(invalid_state(format!(
-                "only its keeper can take a share of {root}, and the node that you called runs an \
-                 earlier version: call node {} itself (--endpoint)",
-                self.host.node.id()
-            ))),
+            RootCommand::NextShare { root } => {
+                Err(invalid_state(format!("only its keeper can take a share of {root}")))
+            }
             RootCommand::TakeShare { root, keeper } => {
                 let stored = self.roots.list().into_iter().find(|stored| stored.id == root);
                 let shares = stored.map(|stored| stored.shares).unwrap_or_default();
@@ -272,7 +266,7 @@ impl<E: NodeEnv> Cluster<E> {
         spec: String,
         keepers: Vec<PrincipalArn>,
     ) -> Result<RootResponse, KmsError> {
-        let (me, version) = (self.host.node.id(), self.host.node.state().version());
+        let me = self.host.node.id();
         // The state may still have a root that the record has lost, and would reject the new one.
         if self.host.node.state().roots_of(me).count() >= ROOTS_MAX {
             return Err(invalid_state(HsmError::TooManyRoots { roots_max: ROOTS_MAX }.to_string()));
@@ -280,7 +274,7 @@ impl<E: NodeEnv> Cluster<E> {
         if let Some(provider) = self.roots.provider_in(&spec) {
             self.host.node.state().root_kinds.check(&provider)?;
         }
-        let root = self.roots.add(spec, keepers, version).await.map_err(invalid_state)?;
+        let root = self.roots.add(spec, keepers).await.map_err(invalid_state)?;
         let id = root.identity().clone();
         let owner = self.host.node.state().roots.get(&id).map(|known| known.node);
         let refusal = match owner.filter(|owner| *owner != me) {

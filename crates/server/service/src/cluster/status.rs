@@ -77,7 +77,7 @@ impl<E: NodeEnv> Cluster<E> {
         let requests =
             members.iter().map(|member| self.host.node.status_of(member, STATUS_TIMEOUT));
         let statuses = futures_util::future::join_all(requests);
-        let faults = members.iter().map(|member| self.faults_of(member, state.version()));
+        let faults = members.iter().map(|member| self.faults_of(member));
         let (statuses, versions, mut faults) = futures_util::join!(
             statuses,
             self.newest_versions(&members, STATUS_TIMEOUT),
@@ -144,7 +144,7 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Reports a member that does not reach its fence in time. Its own findings lack that if it has just
-    /// started, or if it has an older version.
+    /// started.
     async fn note_if_behind(
         &self,
         (member, fence): (&Member, u64),
@@ -169,13 +169,10 @@ impl<E: NodeEnv> Cluster<E> {
         }
     }
 
-    /// Returns the faults of a member, or none if its version cannot be asked.
-    pub(super) async fn faults_of(&self, member: &Member, version: RegionVersion) -> NodeFaults {
+    /// Returns the faults of a member.
+    pub(super) async fn faults_of(&self, member: &Member) -> NodeFaults {
         if member.node == self.host.node.id() {
             return self.own_faults();
-        }
-        if version < RegionVersion::RECOVERY_KEYS {
-            return NodeFaults::default();
         }
         let request = AppRequest::Faults(());
         match self.host.call_peer(member.node, &member.address, &request, STATUS_TIMEOUT).await {
@@ -216,10 +213,7 @@ impl<E: NodeEnv> Cluster<E> {
             .or_else(|| findings.get(super::findings::BEHIND).cloned())
             .or_else(|| self.pause());
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
-        let is_reported = self.host.node.state().version() >= RegionVersion::RETIREMENT;
-        let material_checked = self.material_checked().filter(|_| is_reported);
-        let has_disks = self.host.node.state().version() >= RegionVersion::NODE_FACTS;
-        let disks = if has_disks { self.disks.lock().clone() } else { Vec::new() };
+        let (material_checked, disks) = (self.material_checked(), self.disks.lock().clone());
         NodeFaults { outage, failing_roots, findings, material_checked, disks }
     }
 

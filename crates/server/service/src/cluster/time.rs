@@ -2,7 +2,7 @@
 
 use keyward_model::KmsError;
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, RegionVersion, Reply, TimeCommand};
+use keyward_state::{Command, Reply, TimeCommand};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
@@ -27,7 +27,6 @@ impl<E: NodeEnv> Cluster<E> {
     /// Declares the lead of Region time over the clocks a gap, and waits until the leader has returned
     /// across it. Returns that lead in milliseconds.
     pub async fn reset_time(&self, call: OperatorCall) -> Result<i64, KmsError> {
-        call.state.version().require(RegionVersion::JOURNAL, "resetting Region time")?;
         let node = &self.host.node;
         let lead_ms = node.time_lead_ms();
         if lead_ms <= 0 {

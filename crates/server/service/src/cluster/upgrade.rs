@@ -62,7 +62,7 @@ impl<E: NodeEnv> Cluster<E> {
             let Member { node, address, .. } = member;
             match newest {
                 None => {
-                    Some(format!("node {node} at {address} does not respond: start or remove it"))
+                    Some(format!("node {node} at {address} does not respond: start it with the new binary, or remove it"))
                 }
                 Some(newest) if newest < version => Some(format!(
                     "node {node} at {address} supports only version {newest}: upgrade it"

@@ -12,9 +12,7 @@ use std::time::Duration;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    CallAttempt, CallId, Command, CommandId, Receipt, RegionVersion, Reply, SealedToken, State,
-};
+use keyward_state::{CallAttempt, CallId, Command, Receipt, Reply, SealedToken, State};
 use parking_lot::Mutex;
 
 use super::Host;
@@ -27,13 +25,8 @@ tokio::task_local! {
 /// One attempt of a call that its client may retry.
 pub(crate) struct Invocation {
     id: CallId,
-    /// Whether the state keeps a receipt. Before Region version 6, it has only the outcome of the
-    /// call's command, under an id that follows from the call's.
-    has_receipts: bool,
     /// The receipt of an earlier attempt.
     pub(crate) receipt: Option<Arc<Receipt>>,
-    /// Whether an earlier attempt has made the change.
-    pub(crate) is_done: bool,
     /// `None` once the handler has proposed the call's change.
     attempt: Mutex<Option<CallAttempt>>,
     is_overtaken: AtomicBool,
@@ -63,12 +56,8 @@ impl Invocation {
     pub(crate) fn new(attempt: CallAttempt, state: &State, now: Timestamp) -> Self {
         let id = attempt.id;
         let receipt = state.receipt(&id, now).cloned();
-        let outcome = state.outcome(&derive(&id, "command"));
         Self {
             id,
-            has_receipts: receipt.is_some()
-                || (state.version() >= RegionVersion::SAFE_RETRIES && outcome.is_none()),
-            is_done: receipt.is_some() || outcome.is_some_and(Result::is_ok),
             receipt,
             attempt: Mutex::new(Some(attempt)),
             is_overtaken: AtomicBool::new(false),
@@ -94,12 +83,12 @@ pub(crate) fn within<'a, T>(
 
 /// Returns the id under which the running call will have a receipt.
 pub(crate) fn call_id() -> Option<CallId> {
-    current().filter(|invocation| invocation.has_receipts).map(|invocation| invocation.id)
+    current().map(|invocation| invocation.id)
 }
 
 /// Returns whether an earlier attempt has made the change of the running call.
 pub(crate) fn is_repeated() -> bool {
-    current().is_some_and(|invocation| invocation.is_done)
+    current().is_some_and(|invocation| invocation.receipt.is_some())
 }
 
 /// Puts the sealed token of a new session into the receipt of the running call.
@@ -109,16 +98,6 @@ pub(crate) fn keep_session_token(token: SealedToken) {
     {
         attempt.session_token = Some(token);
     }
-}
-
-/// Returns whether a command stores a secret that only its own attempt knows.
-fn has_new_secret(command: &Command) -> bool {
-    matches!(
-        command,
-        Command::CreateAccessKey { .. }
-            | Command::CreateSession(_)
-            | Command::OpenBreakGlass { .. }
-    )
 }
 
 impl<E: NodeEnv> Host<E> {
@@ -144,12 +123,7 @@ impl<E: NodeEnv> Host<E> {
         if let Some(receipt) = &invocation.receipt {
             return Ok(if command.is_preliminary() { Reply::Done } else { receipt.reply.clone() });
         }
-        let (id, attempt): (CommandId, _) = match invocation.has_receipts {
-            true => (self.random(), Some(Box::new(attempt))),
-            false if command.is_preliminary() || has_new_secret(&command) => (self.random(), None),
-            false => (derive(&invocation.id, "command"), None),
-        };
-        match self.propose(deadline, id, attempt, command).await? {
+        match self.propose(deadline, self.random(), Some(Box::new(attempt)), command).await? {
             Reply::Overtaken(()) => {
                 invocation.is_overtaken.store(true, Ordering::Relaxed);
                 Err(KmsError::unknown_outcome("another attempt of this call has made the change"))
@@ -182,15 +156,6 @@ impl<E: NodeEnv> Host<E> {
         fenced.map(drop).map_err(|error| made_earlier(&error))
     }
 
-    /// Returns the id of a new key or grant. Without receipts, all attempts of a call choose the
-    /// same one, because the outcome of a command does not name it.
-    pub(crate) fn new_id<const N: usize>(&self) -> [u8; N] {
-        match current().filter(|invocation| !invocation.has_receipts) {
-            Some(invocation) => derive(&invocation.id, "id"),
-            None => self.random(),
-        }
-    }
-
     /// Returns a nonce for a response, which is the same in all attempts of a call.
     pub(crate) fn response_nonce<const N: usize>(&self) -> [u8; N] {
         current().map_or_else(|| self.random(), |invocation| derive(&invocation.id, "nonce"))
@@ -198,7 +163,7 @@ impl<E: NodeEnv> Host<E> {
 
     /// Returns random bytes for a public id. They are drawn 16 at a time, since the simulator
     /// treats a draw of 32 bytes as a key.
-    pub(super) fn random<const N: usize>(&self) -> [u8; N] {
+    pub(crate) fn random<const N: usize>(&self) -> [u8; N] {
         let mut bytes = [0; N];
         bytes.chunks_mut(16).for_each(|half| self.entropy.fill(half));
         bytes

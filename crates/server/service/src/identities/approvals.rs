@@ -37,8 +37,6 @@ use crate::resolve::account_in;
 pub(crate) const IDENTITY_CHANGES: &str = "IdentityChanges";
 /// The field that stands for the signing request of a certificate.
 pub const PUBLIC_KEY_FIELD: &str = "publicKeySha256";
-/// The groups that nodes of earlier Region versions would ignore.
-const GROUPS_BY_EFFECT: [&str; 2] = ["Destruction", "Access"];
 const VALID_SECONDS_DEFAULT: u32 = 86_400;
 /// Maximum size of the parameters of a call that waits for approval, in bytes.
 const PARAMETERS_BYTES_MAX: usize = 2 * POLICY_BYTES_MAX;
@@ -49,8 +47,8 @@ type Parameters = Vec<(String, String)>;
 pub(crate) struct GuardedCall {
     operation: &'static str,
     pub(crate) parameters: Parameters,
-    /// The hash of the whole request. Before Region version 5, the parameters stand for it.
-    digest: Option<[u8; 32]>,
+    /// The hash of the whole request.
+    digest: [u8; 32],
     /// The hash of the secrets that `digest` leaves out.
     secrets: Option<[u8; 32]>,
 }
@@ -73,10 +71,6 @@ impl Concern {
         let key = asked.parameter("keyArn").filter(|_| !asked.is_across_accounts());
         Self { audience: Audience { account, ..Audience::default() }, key: key.map(str::to_owned) }
     }
-}
-
-fn has_digests(state: &State) -> bool {
-    state.version() >= RegionVersion::GUARDS
 }
 
 fn field<'a>(fields: &'a [(String, String)], name: &str) -> Option<&'a str> {
@@ -159,13 +153,7 @@ fn names(state: &State, name: &str, declared: &[Needs]) -> bool {
 }
 
 /// Returns the parameters of an operation, as approvers see them.
-pub(crate) fn parameters_of(
-    request: &Request,
-    key: Option<&KeyArn>,
-    version: RegionVersion,
-) -> Parameters {
-    // Earlier binaries compare these texts, so their format depends on the Region version.
-    let is_json = version >= RegionVersion::VOID_REQUESTS;
+pub(crate) fn parameters_of(request: &Request, key: Option<&KeyArn>) -> Parameters {
     let mut parameters: Parameters =
         key.iter().map(|key| ("keyArn".to_owned(), key.as_str().to_owned())).collect();
     request.visit(&mut |member, value| {
@@ -183,16 +171,15 @@ pub(crate) fn parameters_of(
             Member::Flag(true) => "true".to_owned(),
             Member::Date(time) => date(time).unwrap_or_default(),
             Member::Map(map) => format!("{map:?}"),
-            Member::Texts(texts) if is_json && member.name == "tagKeys" => {
+            Member::Texts(texts) if member.name == "tagKeys" => {
                 serde_json::json!(texts).to_string()
             }
-            Member::Tags(tags) if is_json => {
+            Member::Tags(tags) => {
                 let pairs = tags.iter().map(|tag| (tag.tag_key.clone(), tag.tag_value.as_str()));
                 serde_json::Value::from_iter(pairs).to_string()
             }
             Member::Texts(texts) => format!("{texts:?}"),
-            Member::Tags(tags) => format!("{tags:?}"),
-            Member::Constraints(all) if is_json => {
+            Member::Constraints(all) => {
                 let maps = [
                     ("EncryptionContextSubset", &all.encryption_context_subset),
                     ("EncryptionContextEquals", &all.encryption_context_equals),
@@ -201,12 +188,6 @@ pub(crate) fn parameters_of(
                 let maps = maps.map(|(name, map)| (name, serde_json::json!(map)));
                 let source = all.source_arn.as_deref().map(|arn| ("SourceArn", arn.into()));
                 serde_json::Value::from_iter(maps.chain(source)).to_string()
-            }
-            Member::Constraints(constraints) => {
-                // Earlier binaries compare this text, and have no such field.
-                let text = format!("{constraints:?}");
-                let short = text.strip_suffix(", source_arn: None }");
-                short.map_or_else(|| text.clone(), |short| format!("{short} }}"))
             }
         };
         parameters.push((member.name.to_owned(), text));
@@ -227,10 +208,9 @@ impl GuardedCall {
         {
             return None;
         }
-        let parameters = parameters_of(request, key, state.version());
-        let digest = has_digests(state).then(|| request_digest::of_operation(request, key));
-        let secrets = request_digest::of_secrets(request)
-            .filter(|_| state.version() >= RegionVersion::APPROVED_SECRETS);
+        let parameters = parameters_of(request, key);
+        let digest = request_digest::of_operation(request, key);
+        let secrets = request_digest::of_secrets(request);
         Some(Self { operation: name, parameters, digest, secrets })
     }
 
@@ -264,20 +244,18 @@ impl GuardedCall {
             ctx.new_provider()?;
         }
         let parameters = ctx.request.public_parameters();
-        let digest = has_digests(ctx.state)
-            .then(|| request_digest::of_guarded_action(ctx.request, &parameters));
+        let digest = request_digest::of_guarded_action(ctx.request, &parameters);
         Ok(Some(Self { operation: action.name(), parameters, digest, secrets: None }))
     }
 
     /// Approvers see the `parameters` and the `fields`, and the repeated call must have the same
-    /// `fields`. Before Region version 5, it must have the same `parameters` and `sha256`.
+    /// `fields`.
     pub(crate) fn of_rpc(
         state: &State,
         rpc: &Rpc,
         caller: &Caller,
         parameters: &[(&str, String)],
         fields: &[(String, String)],
-        sha256: [u8; 32],
         now: Timestamp,
     ) -> Option<Self> {
         let is_guarded = |needs: &Needs| is_always_guarded(state, *needs, caller, fields, now);
@@ -286,21 +264,12 @@ impl GuardedCall {
         }
         let mut parameters: Parameters =
             parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-        if has_digests(state) {
-            let mut fields = fields.to_vec();
-            fields.retain(|(name, _)| {
-                !(name == PUBLIC_KEY_FIELD && on(Bug::ApprovalIgnoresPublicKey))
-            });
-            let digest = Some(request_digest::of_fields(rpc.name, &fields));
-            parameters.retain(|(name, _)| field(&fields, name).is_none());
-            parameters.extend(fields);
-            return Some(Self { operation: rpc.name, parameters, digest, secrets: None });
-        }
-        // Clients of these versions generate a new key pair for each attempt to get a certificate.
-        if !matches!(rpc.name, "CreatePrincipal" | "IssueCertificate") {
-            parameters.push(("requestSha256".to_owned(), hex::encode(sha256)));
-        }
-        Some(Self { operation: rpc.name, parameters, digest: None, secrets: None })
+        let mut fields = fields.to_vec();
+        fields.retain(|(name, _)| !(name == PUBLIC_KEY_FIELD && on(Bug::ApprovalIgnoresPublicKey)));
+        let digest = request_digest::of_fields(rpc.name, &fields);
+        parameters.retain(|(name, _)| field(&fields, name).is_none());
+        parameters.extend(fields);
+        Some(Self { operation: rpc.name, parameters, digest, secrets: None })
     }
 }
 
@@ -348,10 +317,10 @@ impl<E: NodeEnv> Identities<E> {
                 "a call that needs approval can have at most {PARAMETERS_BYTES_MAX} bytes"
             )));
         }
-        if let Some((digest, secrets)) = digest.as_mut().zip(secrets) {
+        if let Some(secrets) = secrets {
             let domain_key = self.host.active_domain_key(state).await?;
-            let mac = self.host.hsm.request_mac(domain_key, [*digest, secrets].as_flattened());
-            *digest = mac.map_err(|error| hsm_error(&error))?;
+            let mac = self.host.hsm.request_mac(domain_key, [digest, secrets].as_flattened());
+            digest = mac.map_err(|error| hsm_error(&error))?;
         }
         // Earlier command lines generate a new key for each attempt.
         let same_key = field(&parameters, PUBLIC_KEY_FIELD)
@@ -369,20 +338,18 @@ impl<E: NodeEnv> Identities<E> {
                 self.host.node.region_now().0 + i64::from(rule.valid_seconds) * 1000,
             ),
             status: ApprovalStatus::Pending,
-            digest,
+            digest: Some(digest),
             holders: holders_of(state, caller),
             approver_holders: keyward_state::Holders::default(),
-            used_by: invocation::call_id().or_else(|| {
-                let has_void = state.version() >= RegionVersion::VOID_REQUESTS;
-                Authorship::current().filter(|_| has_void).map(|it| it.author.call_id())
-            }),
+            used_by: invocation::call_id()
+                .or_else(|| Authorship::current().map(|it| it.author.call_id())),
             reason: String::new(),
         };
         let Concern { audience, key } = Concern::of(&approval);
         let (account, key) = (audience.account.map(|id| id.to_string()), key.unwrap_or_default());
         let void = state.approvals().values().find_map(|one| match one.status {
             ApprovalStatus::Void(cause)
-                if one.requester == approval.requester && one.digest == digest =>
+                if one.requester == approval.requester && one.digest == Some(digest) =>
             {
                 Some(format!(". The earlier request {} is void because {}", one.id, cause.text()))
             }
@@ -453,14 +420,13 @@ impl<E: NodeEnv> Identities<E> {
     ) -> Result<ActionResponse, KmsError> {
         let (approval, holder_key) = (ctx.approval()?, ctx.request.get(p::HolderKeySha256));
         let (id, by) = (approval.id.clone(), ctx.requester.identity.principal.arn.clone());
-        if let Some(key) = holder_key {
-            ctx.state.version().require(RegionVersion::GUARDS, "confirming a holder's key")?;
-            if field(&approval.parameters, PUBLIC_KEY_FIELD) != Some(key) {
-                return Err(KmsError::validation(format!(
-                    "request {id} is not for a certificate with public key {key}: ask the holder \
+        if let Some(key) = holder_key
+            && field(&approval.parameters, PUBLIC_KEY_FIELD) != Some(key)
+        {
+            return Err(KmsError::validation(format!(
+                "request {id} is not for a certificate with public key {key}: ask the holder \
                      for the hash again, or deny the request"
-                )));
-            }
+            )));
         }
         let proof = ApproverProof {
             holders: holders_of(ctx.state, ctx.caller),
@@ -476,7 +442,6 @@ impl<E: NodeEnv> Identities<E> {
         &self,
         ctx: &ActionContext<'_>,
     ) -> Result<ActionResponse, KmsError> {
-        ctx.state.version().require(RegionVersion::AUDITORS, "the reason of a request")?;
         let (id, reason) =
             (ctx.approval()?.id.clone(), ctx.request.text(p::Reason).trim().to_owned());
         if reason.is_empty() {
@@ -496,10 +461,6 @@ impl<'a> ActionContext<'a> {
                 "'{name}' cannot need approval: name an operation that changes something, \
                  Destruction, Access, IdentityChanges, Resealing or Restore"
             )));
-        }
-        for name in self.request.list(p::Operations).filter(|name| GROUPS_BY_EFFECT.contains(name))
-        {
-            self.state.version().require(RegionVersion::GUARDS, &format!("the group {name}"))?;
         }
         let approver = |arn: &str| {
             let identity = self

@@ -11,8 +11,7 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_model::{AccountId, EntityKind, ErrorCode, KmsError};
 use keyward_raft::NodeEnv;
 use keyward_state::{
-    BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Command, Keepers, Openers, RegionVersion,
-    SessionKind, State,
+    BREAK_GLASS_ROLE, BreakGlass, BreakGlassOpening, Command, Keepers, Openers, SessionKind, State,
 };
 use subtle::ConstantTimeEq;
 
@@ -90,10 +89,7 @@ impl<'a> ActionContext<'a> {
                 "these shares belong to another account: seal with new ones",
             ));
         }
-        let openers = match self.state.version() >= RegionVersion::GUARDS {
-            true => Openers::Shares { sealers: holders_of(self.state, self.caller) },
-            false => Openers::default(),
-        };
+        let openers = Openers::Shares { sealers: holders_of(self.state, self.caller) };
         Ok((openers, Some(hash)))
     }
 

@@ -7,7 +7,7 @@ use keyward_api::responses::{Closing, EmergencyChange};
 use keyward_api::{Request, Value as Member};
 use keyward_model::{AccountId, KeyArn, KmsError};
 use keyward_raft::NodeEnv;
-use keyward_state::{BreakGlassChange, BreakGlassOpening, Command, RegionVersion};
+use keyward_state::{BreakGlassChange, BreakGlassOpening, Command};
 
 use super::Identities;
 use super::context::{ActionContext, date};
@@ -91,8 +91,7 @@ impl<E: NodeEnv> Identities<E> {
         deadline: Duration,
     ) -> Result<(), KmsError> {
         let Requester { state, identity, now, .. } = requester;
-        let session = break_glass_of(state, identity);
-        let Some(session) = session.filter(|_| state.version() >= RegionVersion::GUARDS) else {
+        let Some(session) = break_glass_of(state, identity) else {
             return Ok(());
         };
         let details = parameters.iter().filter(|(name, _)| DETAILS.contains(name));

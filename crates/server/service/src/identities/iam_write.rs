@@ -11,15 +11,14 @@ use keyward_model::{EntityKind, ErrorCode, KmsError};
 use keyward_policy::PolicyKind;
 use keyward_raft::NodeEnv;
 use keyward_state::{
-    BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, ProviderChange,
-    RegionVersion, Reply, Subject, is_later_built_in,
+    BREAK_GLASS_ROLE, BoundPolicy, Command, Document, Entity, EntityChange, ProviderChange, Reply,
+    Subject,
 };
 
 use super::Identities;
 use super::context::{ActionContext, date};
 use super::iam_read::version;
 use super::oidc_providers::client_id;
-use super::principals::check_path;
 use crate::access::ancestry::break_glass_of;
 use crate::access::authorize::principals::bind;
 use crate::host::invocation::call_id;
@@ -35,20 +34,6 @@ fn check_not_reserved(entity: &Entity) -> Result<(), KmsError> {
 }
 
 impl ActionContext<'_> {
-    /// Rejects a built-in policy that this Region's version lacks. `apply` cannot give that reason,
-    /// because it must have the same outcome in earlier binaries.
-    fn check_built_in(&self) -> Result<(), KmsError> {
-        let version = self.state.version();
-        [self.request.get(p::PolicyArn), self.request.get(p::PermissionsBoundary)]
-            .into_iter()
-            .flatten()
-            .filter(|arn| is_later_built_in(arn, version))
-            .try_for_each(|arn| match is_later_built_in(arn, RegionVersion::SAFE_RETRIES) {
-                true => version.require(RegionVersion::AUDITORS, arn),
-                false => version.require(RegionVersion::SAFE_RETRIES, arn),
-            })
-    }
-
     /// Rejects an entity that this Region cannot change.
     fn check_changeable(&self, entity: &Entity) -> Result<(), KmsError> {
         if entity.home == self.state.region_id() {
@@ -118,8 +103,6 @@ impl<E: NodeEnv> Identities<E> {
             _ => Entity::new(kind, ctx.account, arn.clone()),
         };
         check_not_reserved(&entity)?;
-        ctx.check_built_in()?;
-        entity.principal_arn().map_or(Ok(()), |arn| check_path(ctx.state, &arn))?;
         entity.tags = ctx.tags.clone();
         entity.description = request.text(p::Description).to_owned();
         entity.boundary = request.get(p::PermissionsBoundary).map(str::to_owned);
@@ -249,7 +232,6 @@ impl<E: NodeEnv> Identities<E> {
             Write::SetProviderKeys => EntityChange::Provider(ctx.new_provider_keys()?),
         };
         ctx.check_changeable(entity)?;
-        ctx.check_built_in()?;
         let command =
             Command::ChangeEntity { arn: entity.arn.clone(), id: entity.id.clone(), change };
         match self.host.change(ctx.deadline, command).await? {
@@ -271,9 +253,8 @@ impl<E: NodeEnv> Identities<E> {
     ) -> Result<ActionResponse, KmsError> {
         ctx.check_changeable(user)?;
         let (id, secret, sealed) = self.generate_access_key(ctx.state, "AKIA").await?;
-        let ends_with = break_glass_of(ctx.state, &ctx.requester.identity).filter(|_| {
-            ctx.state.version() >= RegionVersion::GUARDS && !on(Bug::BreakGlassKeyOutlivesClose)
-        });
+        let ends_with = break_glass_of(ctx.state, &ctx.requester.identity)
+            .filter(|_| !on(Bug::BreakGlassKeyOutlivesClose));
         let command = Command::CreateAccessKey {
             ends_with: ends_with.cloned(),
             id: id.clone(),

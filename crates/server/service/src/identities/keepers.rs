@@ -3,7 +3,7 @@
 use keyward_api::actions::parameters as p;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
-use keyward_state::{Consent, Holders, Keepers, PrincipalRef, RegionVersion, State};
+use keyward_state::{Consent, Holders, Keepers, PrincipalRef, State};
 
 use super::context::ActionContext;
 use crate::access::ancestry;
@@ -63,7 +63,6 @@ impl ActionContext<'_> {
     /// Returns the keepers in a request of SealBreakGlass.
     pub(super) fn new_keepers(&self) -> Result<Keepers, KmsError> {
         let state = &**self.state;
-        state.version().require(RegionVersion::GUARDS, "break-glass with keepers")?;
         let mut principals = Vec::new();
         for text in self.request.list(p::Keepers) {
             let arn = text.parse::<PrincipalArn>().ok();

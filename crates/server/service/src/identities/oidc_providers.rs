@@ -10,7 +10,7 @@ use keyward_api::responses::{
 };
 use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_oidc::{Issuer, KeySet};
-use keyward_state::{Entity, KeySource, OidcProvider, ProviderChange, RegionVersion};
+use keyward_state::{Entity, KeySource, OidcProvider, ProviderChange};
 use x509_parser::pem::Pem;
 
 use super::context::{ActionContext, date};
@@ -158,7 +158,6 @@ impl ActionContext<'_> {
 
     /// Returns the provider that the request creates.
     pub(super) fn new_provider(&self) -> Result<Entity, KmsError> {
-        self.state.version().require(RegionVersion::WEB_IDENTITY, "an OpenID Connect provider")?;
         let issuer = Issuer::parse(self.request.text(p::Url)).map_err(|error| {
             KmsError::validation(format!("Invalid Open ID Connect Provider URL: {error}"))
         })?;

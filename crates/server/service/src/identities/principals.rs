@@ -7,7 +7,7 @@ use keyward_authority::IssuedCertificate;
 use keyward_model::limits::PAGE_PRINCIPALS;
 use keyward_model::{EntityKind, KmsError, PrincipalArn, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, ListedPrincipal, Principal, PrincipalKinds, RegionVersion, State};
+use keyward_state::{Command, ListedPrincipal, Principal, PrincipalKinds};
 
 use super::Identities;
 use crate::access::call::OperatorCall;
@@ -38,11 +38,7 @@ impl<E: NodeEnv> Identities<E> {
         validity_days: Option<u32>,
     ) -> Result<(Arc<Principal>, Option<Vec<u8>>), KmsError> {
         let arn = principal_arn(arn)?;
-        check_path(&call.state, &arn)?;
         let kinds = parse_kinds(&arn, kinds)?;
-        if kinds.backup {
-            call.state.version().require(RegionVersion::RECOVERY_KEYS, "a backup identity")?;
-        }
         let days = keyward_authority::validity_days(validity_days)?;
         let issued = match signing_request {
             Some(request) => Some(self.certificates.issue(&call.state, request, &arn, days).await?),
@@ -256,14 +252,4 @@ fn parse_kinds(arn: &PrincipalArn, names: &[String]) -> Result<PrincipalKinds, K
         )),
         _ => Ok(kinds),
     }
-}
-
-/// Rejects the ARN of a new principal if the previous binary could not decode it.
-pub(super) fn check_path(state: &State, arn: &PrincipalArn) -> Result<(), KmsError> {
-    if arn.has_simple_path() {
-        return Ok(());
-    }
-    let feature = "a principal's ARN of more than 256 characters, or a path with other characters \
-                   than letters, digits and +=,.@_-";
-    state.version().require(RegionVersion::SAFE_RETRIES, feature)
 }

@@ -6,7 +6,7 @@ use keyward_api::actions::parameters as p;
 use keyward_api::responses::{Done, ScopeOfService, ServiceScopes};
 use keyward_model::{KmsError, SERVICE_ARN_PREFIX};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, Entity, EntityChange, RegionVersion, ServiceScope};
+use keyward_state::{Command, Entity, EntityChange, ServiceScope};
 
 use super::Identities;
 use super::context::ActionContext;
@@ -39,7 +39,6 @@ fn check_operation(name: &str, has_context_name: bool) -> Result<(), KmsError> {
 impl ActionContext<'_> {
     /// Returns the command for a request of SetServiceScope.
     pub(crate) fn service_scope_command(&self) -> Result<Command, KmsError> {
-        self.state.version().require(RegionVersion::GUARDS, "restricting a service")?;
         let scope = ServiceScope {
             operations: self.request.list(p::Operations).map(str::to_owned).collect(),
             context_name: self.request.get(p::ContextName).map(str::to_owned),

@@ -15,7 +15,7 @@ use keyward_model::{EntityKind, ErrorCode, KmsError, Timestamp};
 use keyward_policy::{PolicyKind, eq_ignore_case};
 use keyward_raft::NodeEnv;
 use keyward_state::{BUILT_IN_PREFIX, Command, Document, Entity, NewSession, Session, SessionKind};
-use keyward_state::{Holders, RegionVersion, State};
+use keyward_state::{Holders, State};
 
 use super::Identities;
 use super::access_keys::new_session_token;
@@ -204,9 +204,6 @@ impl<E: NodeEnv> Identities<E> {
         command: impl FnOnce(NewSession) -> Command,
     ) -> Result<IssuedSession, KmsError> {
         session.ancestors.extend(ancestors(ctx.state, &ctx.requester.identity, ctx.caller));
-        if ctx.state.version() < RegionVersion::GUARDS {
-            session.ancestors.clear();
-        }
         if session.kind == SessionKind::Role && session.ancestors.len() > CHAIN_MAX {
             return Err(KmsError::limit_exceeded(format!(
                 "a chain can have at most {CHAIN_MAX} sessions: assume the role with an earlier one"

@@ -68,7 +68,7 @@ impl TrustQuestion {
                 now: *now,
                 client: client.as_deref(),
                 role,
-                identity: trust::presented(&token.state, trust::claims(identity), &further),
+                identity: trust::presented(trust::claims(identity), &further),
                 action,
                 parameters: &ActionParameters { request, action, target: None, tags },
             };

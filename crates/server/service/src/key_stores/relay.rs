@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_api::Operation;
 use keyward_key_store::{Fault, RequestMetadata, StoreCiphertext, StoreError};
-use keyward_model::{CustomKeyStoreId, KeyId, RegionVersion};
+use keyward_model::{CustomKeyStoreId, KeyId};
 use keyward_raft::Member;
 use keyward_raft::NodeEnv;
 
@@ -58,7 +58,7 @@ impl<E: NodeEnv> KeyStores<E> {
     /// Looks for a node that reaches the store of a link that is down. Waits for nothing.
     pub(super) fn find_relay_if_due(self: &Arc<Self>, link: &Arc<Link>) {
         let (now, mut relay) = (self.host.boot_now(), link.relay.lock());
-        if now < relay.next_search || self.host.node.state().version() < RegionVersion::NODE_FACTS {
+        if now < relay.next_search {
             return;
         }
         relay.next_search = now + ASK_INTERVAL;

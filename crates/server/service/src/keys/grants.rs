@@ -14,7 +14,7 @@ use keyward_policy::{
     GrantConstraint, GrantOperations, GrantTerms, PrincipalName, eq_ignore_case, is_aws_service,
 };
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, Frozen, Grant, GrantId, Key, RegionVersion};
+use keyward_state::{Command, Frozen, Grant, GrantId, Key};
 
 use super::Keys;
 use super::context::CallContext;
@@ -205,9 +205,6 @@ impl<'t> Party<'t> {
 impl<'a> CallContext<'a> {
     /// Returns the unique ids of a service in a new grant. One of AWS's need not be registered yet.
     fn grant_service(&self, member: &str, name: &str) -> Result<Vec<String>, KmsError> {
-        self.state
-            .version()
-            .require(RegionVersion::SAFE_RETRIES, "a grant that names a service")?;
         let (service, homes) =
             (PrincipalName::Service(name.to_owned()), [self.requester.identity.home]);
         match principals::find(self.state, &service, &homes) {
@@ -400,14 +397,11 @@ impl<E: NodeEnv> Keys<E> {
                  RetiringPrincipal or RetiringServicePrincipal.",
             ));
         }
-        if source_arn.is_some() {
-            ctx.state.version().require(RegionVersion::SAFE_RETRIES, "the constraint SourceArn")?;
-        }
         let (grantee, grantee_ids) = ctx.grant_principal("GranteePrincipal", grantee)?;
         let retiring =
             retiring.map(|party| ctx.grant_principal("RetiringPrincipal", party)).transpose()?;
         reject_dry_run(request.dry_run)?;
-        let (mut id, issuing_account) = (self.host.new_id(), ctx.requester.account());
+        let (mut id, issuing_account) = (self.host.random(), ctx.requester.account());
         let mut terms = GrantTerms {
             label: "".into(),
             grantee,

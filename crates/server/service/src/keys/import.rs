@@ -14,7 +14,7 @@ use keyward_model::{
     ErrorCode, KeyFamily, KeyMaterialId, KeySpec, KmsError, Timestamp, WrappingAlgorithm,
 };
 use keyward_raft::NodeEnv;
-use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType, RegionVersion};
+use keyward_state::{Batch, Command, Envelope, ImportOptions, ImportType};
 
 use super::Keys;
 use super::context::{CallContext, PermittedKey};
@@ -72,7 +72,7 @@ impl<E: NodeEnv> Keys<E> {
                 format!("the key material has the id {key_material_id}, not {expected}"),
             ));
         }
-        if key.key_type.spec.is_asymmetric() && ctx.state.version() >= RegionVersion::SAFE_RETRIES {
+        if key.key_type.spec.is_asymmetric() {
             options.public_key = self.public_key_in(ctx, material, token.clone()).await?;
         }
         let command = Command::ImportMaterial { key: key.id, material, token, options };

@@ -42,7 +42,7 @@ impl<E: NodeEnv> Keys<E> {
         self.host.require_backup_job(ctx.state, ctx.deadline).await?;
 
         let domain_key = self.host.active_domain_key(ctx.state).await?;
-        let bytes = self.host.new_id();
+        let bytes = self.host.random();
         let key = match request.multi_region {
             Some(true) => KeyId::from_parts(true, bytes),
             _ => KeyId::from_random(bytes),

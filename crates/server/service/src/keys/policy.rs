@@ -63,15 +63,6 @@ impl<E: NodeEnv> Keys<E> {
         let source = (PolicyKind::Key, "key policy", text);
         let document = costly.parse(env, requester.payer(), source).await?;
         document.check_new(false, ctx.state.version())?;
-        let peer = ctx.state.peer_region(region);
-        if let Some((needed, syntax)) = document.needs()
-            && peer.is_some_and(|peer| peer.version < needed)
-        {
-            return Err(KmsError::unsupported(format!(
-                "Region {region} cannot parse {syntax}: remove it from the policy, or upgrade that \
-                 Region to version {needed}"
-            )));
-        }
         let policy = Arc::new(principals::bind(ctx.state, document, &homes)?);
         if bypass_lockout_check || requester.identity.is_break_glass() {
             return Ok(policy);

@@ -8,9 +8,7 @@ use keyward_model::{
     key_arn,
 };
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    KeyStore, KeyStoreCommand, NewStoredKey, RegionVersion, SessionKind, StoredKey,
-};
+use keyward_state::{KeyStore, KeyStoreCommand, NewStoredKey, SessionKind, StoredKey};
 
 use super::Keys;
 use super::context::CallContext;
@@ -94,9 +92,6 @@ impl<E: NodeEnv> Keys<E> {
         key_type: KeyType,
     ) -> BoxFuture<'a, Result<(), KmsError>> {
         Box::pin(async move {
-            ctx.state
-                .version()
-                .require(RegionVersion::KEY_STORES, "A key in a custom key store")?;
             let (id, store_type) = validate(request, key_type)?;
             let account = ctx.requester.account();
             let store = ctx.state.own_key_store(account, id)?;

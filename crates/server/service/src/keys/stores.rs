@@ -45,7 +45,7 @@ impl<E: NodeEnv> Keys<E> {
         request: &CreateCustomKeyStoreRequest,
     ) -> Result<Reply, KmsError> {
         let (backend, secret) = members::new_backend(request)?;
-        let store = CustomKeyStoreId::from_random(self.host.new_id());
+        let store = CustomKeyStoreId::from_random(self.host.random());
         let command = KeyStoreCommand::Create {
             store,
             account: ctx.requester.account(),

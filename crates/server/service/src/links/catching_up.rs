@@ -8,7 +8,7 @@ use std::time::Duration;
 use keyward_env::sabotage::{Bug, on};
 use keyward_model::{KeyId, KeyMaterialId, Region};
 use keyward_raft::NodeEnv;
-use keyward_state::{RegionVersion, State};
+use keyward_state::State;
 
 use super::RegionLinks;
 use crate::messages::{AppRequest, AppResponse};
@@ -25,7 +25,7 @@ impl<E: NodeEnv> RegionLinks<E> {
         deadline: Duration,
     ) -> bool {
         let is_restored = state.history.is_some() && !state.is_rehearsal();
-        if !is_restored || state.version() < RegionVersion::CATCHING_UP || on(Bug::LostTooEarly) {
+        if !is_restored || on(Bug::LostTooEarly) {
             return false;
         }
         if self.awaits_region_of(state, key) {

@@ -3,13 +3,13 @@
 
 use keyward_authority::is_authority_of;
 use keyward_model::limits::{AUTHORITY_BYTES_MAX, FORMER_AUTHORITIES_MAX};
-use keyward_state::{Command, PeerRegion, RegionVersion, State};
+use keyward_state::{Command, PeerRegion, State};
 
 /// Returns the command that records the former authorities which `peer` has listed, if they are new.
 pub(super) fn change(state: &State, peer: &PeerRegion, listed: &[Vec<u8>]) -> Option<Command> {
     let known = state.former_authorities().get(&peer.region_id).map_or(&[][..], Vec::as_slice);
     let is_known = |list: &[Vec<u8>]| known.iter().map(|former| &former.certificate).eq(list);
-    if state.version() < RegionVersion::GUARDS || is_known(listed) {
+    if is_known(listed) {
         return None;
     }
     // With the authority of a third party in the list, its callers would count as callers of

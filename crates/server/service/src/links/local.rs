@@ -15,8 +15,8 @@ use keyward_regions::{
     WantedMaterials,
 };
 use keyward_state::{
-    AccessKeyView, Command, KeyView, MultiRegionKey, ObjectCommand, PeerRegion, RegionVersion,
-    SealedToken, SecretsCommand, State,
+    AccessKeyView, Command, KeyView, MultiRegionKey, ObjectCommand, PeerRegion, SealedToken,
+    SecretsCommand, State,
 };
 
 use super::{AUTHORITY_REPLACED_AFTER, RegionLinks};
@@ -260,15 +260,11 @@ impl<E: NodeEnv> RegionLinks<E> {
             )));
         }
         tracing::warn!(%region, "another Region has replaced its certificate authority");
-        let command = if self.host.node.state().version() >= RegionVersion::HISTORIES {
-            Command::Secrets(Box::new(SecretsCommand::ReplacePeerAuthority {
-                region: region.clone(),
-                former: peer.ca_certificate.clone(),
-                certificate,
-            }))
-        } else {
-            Command::ReplacePeerAuthority { region: region.clone(), certificate }
-        };
+        let command = Command::Secrets(Box::new(SecretsCommand::ReplacePeerAuthority {
+            region: region.clone(),
+            former: peer.ca_certificate.clone(),
+            certificate,
+        }));
         LocalRegion::change(self, command).await?;
         self.links.update(region, |link| link.authority_replaced = Some(now));
         Ok(())

@@ -76,9 +76,6 @@ impl<E: NodeEnv> RegionLinks<E> {
         endpoints: Vec<String>,
         trust: Option<LinkTrust>,
     ) -> Result<(Region, [u8; 16]), KmsError> {
-        if trust.is_some() {
-            call.state.version().require(RegionVersion::GUARDS, "a narrow link")?;
-        }
         if endpoints.is_empty() || endpoints.len() > ENDPOINTS_MAX {
             return Err(KmsError::validation(format!(
                 "the other Region has {} endpoints: specify 1 to {ENDPOINTS_MAX}, as host:port",
@@ -132,7 +129,7 @@ impl<E: NodeEnv> RegionLinks<E> {
             endpoints,
             approved: Timestamp(0),
             cursor: Cursor::default(),
-            version: RegionVersion::OLDEST,
+            version: RegionVersion::default(),
             trust,
             is_lost: false,
         };

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use keyward_model::{AccountId, KmsError, Region};
 use keyward_raft::NodeEnv;
-use keyward_state::{AccessKey, Command, LinkTrust, RegionVersion, State, TrustedKeys};
+use keyward_state::{AccessKey, Command, LinkTrust, State, TrustedKeys};
 
 use super::RegionLinks;
 use crate::access::call::OperatorCall;
@@ -60,7 +60,6 @@ impl<E: NodeEnv> RegionLinks<E> {
         trust: Option<LinkTrust>,
     ) -> Result<ExposedAccessKeys, KmsError> {
         let region = region_name(region)?;
-        call.state.version().require(RegionVersion::GUARDS, "changing what a link grants")?;
         let command = Command::TrustRegion { region: region.clone(), trust };
         self.host.change(call.deadline, command).await?;
         self.exposed_after_change(&call, &region).await

@@ -59,8 +59,7 @@ pub enum RootCommand {
         /// The text of the share.
         share: String,
     },
-    /// Takes the next share, for any caller. Only nodes of earlier versions send it, and it is
-    /// rejected.
+    /// No longer sent. It keeps the positions of the later variants.
     NextShare {
         /// The root.
         root: RootId,

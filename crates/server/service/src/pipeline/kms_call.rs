@@ -229,7 +229,7 @@ impl<E: NodeEnv> Kind<E> for Call {
             self.request.standing.set(Standing::AcrossAccounts);
         }
         // The call's own change may have left the key in a state that rejects it.
-        if !attempt.invocation.is_some_and(|invocation| invocation.is_done) {
+        if attempt.receipt().is_none() {
             for permitted in ctx.ciphertext_key.iter().chain(&ctx.key) {
                 keys.check_state(&ctx, permitted)?;
             }
@@ -255,21 +255,14 @@ impl<E: NodeEnv> Kind<E> for Call {
             }
             request => GuardedCall::of_operation(state, request, key),
         };
-        // Earlier binaries compare the parameters.
-        if let Some(guarded) =
-            guarded.as_mut().filter(|_| state.version() >= RegionVersion::VOID_REQUESTS)
-        {
+        if let Some(guarded) = &mut guarded {
             guarded.parameters.extend(grant_in_token(self));
         }
         Ok(guarded)
     }
 
     fn replacing(&self, _: &Attempt<'_, E>, permit: &PermittedKeys) -> Option<Replacing<'_>> {
-        let mut parameters = parameters_of(
-            &self.request,
-            permit.key.as_ref().map(|key| &key.arn),
-            RegionVersion::NEWEST,
-        );
+        let mut parameters = parameters_of(&self.request, permit.key.as_ref().map(|key| &key.arn));
         parameters.extend(grant_in_token(self));
         let (operation, account) =
             (self.request.operation().name(), self.caller.principal.account());

@@ -33,8 +33,6 @@ pub struct OperatorRequest {
     pub parameters: Vec<(&'static str, String)>,
     /// Every field of a change by an operator, in a frozen form. An approval covers these.
     pub fields: Vec<(String, String)>,
-    /// The SHA-256 of the encoded request.
-    pub sha256: [u8; 32],
     /// The client and the request id, for the audit record.
     pub trace: Trace,
     /// How long the caller waits for the response.
@@ -142,14 +140,8 @@ impl<E: NodeEnv> Kms<E> {
     ) -> Result<T, KmsError> {
         let rpc = RPCS.iter().find(|rpc| rpc.name == name).expect("the name of an RPC");
         let trace = Trace { client: None, request_id: self.host.audit.next_request_id() };
-        let request = OperatorRequest {
-            rpc,
-            parameters: Vec::new(),
-            fields: Vec::new(),
-            sha256: [0; 32],
-            trace,
-            timeout,
-        };
+        let request =
+            OperatorRequest { rpc, parameters: Vec::new(), fields: Vec::new(), trace, timeout };
         self.call_operator(request, caller, handler).await
     }
 
@@ -260,7 +252,7 @@ impl<E: NodeEnv> Kind<E> for RpcCall<'_, '_> {
     }
 
     fn guarded(&self, attempt: &Attempt<'_, E>, (): &()) -> Result<Option<GuardedCall>, KmsError> {
-        let OperatorRequest { rpc, parameters, fields, sha256, .. } = self.request;
+        let OperatorRequest { rpc, parameters, fields, .. } = self.request;
         Ok(self.caller.and_then(|caller| {
             GuardedCall::of_rpc(
                 attempt.state,
@@ -268,7 +260,6 @@ impl<E: NodeEnv> Kind<E> for RpcCall<'_, '_> {
                 caller,
                 parameters,
                 fields,
-                *sha256,
                 attempt.kms.host.now(),
             )
         }))

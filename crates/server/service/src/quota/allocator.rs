@@ -15,7 +15,7 @@ use keyward_model::NodeId;
 use keyward_quota::{Allocation, BucketId, Ledger, Limit, RateCell, Share, Window, WindowUse};
 use keyward_raft::LeaderId;
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, DiskCounter, RegionVersion, State};
+use keyward_state::{Command, DiskCounter, State};
 use parking_lot::Mutex;
 
 use super::Quotas;
@@ -102,9 +102,8 @@ impl<E: NodeEnv> Quotas<E> {
     /// Stops waiting for the reports of nodes whose leases the leader before this one knew to have
     /// ended. After two elections in a row, that is the first leader, which may be down.
     async fn ask_former_leader(&self, leader: LeaderId) -> Result<(), String> {
-        let can_ask = self.host.node.state().version() >= RegionVersion::SAFE_RETRIES;
         let former = self.host.node.former_leader();
-        let Some(former) = former.filter(|_| can_ask && !on(Bug::FormerLeaderNotAsked)) else {
+        let Some(former) = former.filter(|_| !on(Bug::FormerLeaderNotAsked)) else {
             return Ok(());
         };
         let request = QuotaRequest::ReportHolders { leader, since: () };

@@ -2,7 +2,7 @@
 
 use keyward_model::{AccountId, KmsError};
 use keyward_raft::NodeEnv;
-use keyward_state::{BudgetScope, BudgetUse, Command, RegionVersion};
+use keyward_state::{BudgetScope, BudgetUse, Command};
 
 use super::Quotas;
 use crate::access::call::OperatorCall;
@@ -17,8 +17,6 @@ pub struct BudgetList {
     pub budgets: Vec<(BudgetScope, BudgetUse)>,
     /// The number of further accounts.
     pub omitted_accounts: usize,
-    /// Whether the Region's version has budgets.
-    pub enforced: bool,
 }
 
 impl<E: NodeEnv> Quotas<E> {
@@ -38,7 +36,6 @@ impl<E: NodeEnv> Quotas<E> {
         BudgetList {
             budgets: scopes.map(|scope| (scope, state.budget(scope))).collect(),
             omitted_accounts,
-            enforced: state.version() >= RegionVersion::GUARDS,
         }
     }
 

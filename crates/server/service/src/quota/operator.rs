@@ -7,7 +7,7 @@ use std::time::Duration;
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_quota::{BucketId, Limit, Profile, Quota, QuotaName, Share, Window, WindowUse};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, RegionVersion};
+use keyward_state::Command;
 
 use super::Quotas;
 use crate::access::call::OperatorCall;
@@ -119,9 +119,7 @@ impl<E: NodeEnv> Quotas<E> {
     ) -> Result<usize, KmsError> {
         let profile =
             Profile::named(profile).map_err(|why| KmsError::validation(why.to_string()))?;
-        let has_stores = call.state.version() >= RegionVersion::KEY_STORES;
-        let quotas: Vec<Quota> =
-            profile.quotas().filter(|quota| has_stores || !quota.name.needs_key_stores()).collect();
+        let quotas: Vec<Quota> = profile.quotas().collect();
         let count = quotas.len();
         self.host.change(call.deadline, Command::PutQuotas { quotas, profile: true }).await?;
         tracing::warn!(by = %call.caller.principal, profile = profile.name, "a quota profile was applied");

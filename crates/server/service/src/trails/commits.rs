@@ -8,7 +8,7 @@ use std::time::Duration;
 use keyward_audit::{ChainHash, ChainHead, Filter, ReadError, Value, event_time};
 use keyward_model::{KmsError, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{AuditChain, AuditCommit, AuditHead, Command, RegionVersion};
+use keyward_state::{AuditChain, AuditCommit, AuditHead, Command};
 use keyward_trail::{Trail, TrailCheckpoint};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -158,8 +158,8 @@ impl<E: NodeEnv> Trails<E> {
     fn has_news_of_usage(&self) -> bool {
         let state = self.host.node.state();
         let known = state.unsent_calls().find(|(node, _)| *node == self.host.node.id());
-        state.version() >= RegionVersion::SAFE_RETRIES
-            && known.map(|(_, since)| since) != self.host.audit.unreported.since()
+        // A paused Region can be too old to note that.
+        !state.is_paused() && known.map(|(_, since)| since) != self.host.audit.unreported.since()
     }
 
     /// Checks that the trail continues the committed chain. The node serves in any case.
@@ -214,7 +214,6 @@ impl<E: NodeEnv> Trails<E> {
         if head.sequence == 0 || (is_known && !self.has_news_of_usage()) {
             return Ok(());
         }
-        let notes_losses = self.host.node.state().version() >= RegionVersion::SAFE_RETRIES;
         let commit = AuditCommit {
             node: self.host.node.id(),
             run: self.host.audit.boot,
@@ -223,8 +222,8 @@ impl<E: NodeEnv> Trails<E> {
             oldest,
             keep_from,
             unmatched,
-            unsent_since: self.host.audit.unreported.since().filter(|_| notes_losses),
-            adopted_calls: adopted_calls.filter(|_| notes_losses),
+            unsent_since: self.host.audit.unreported.since(),
+            adopted_calls,
             recorded_changes,
         };
         self.host.change(self.host.boot_now() + timeout, Command::CommitAuditHead(commit)).await?;

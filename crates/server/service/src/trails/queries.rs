@@ -6,7 +6,7 @@ use std::time::Duration;
 use keyward_audit::{CommittedHeads, Filter, ReadError, Verification};
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{RegionVersion, State};
+use keyward_state::State;
 use keyward_trail::{RecordPage, Trail};
 
 use super::Trails;
@@ -74,12 +74,9 @@ impl<E: NodeEnv> Trails<E> {
         node: NodeId,
         filter: Filter,
     ) -> Result<RecordPage, KmsError> {
-        filter.require(call.state.version())?;
         let request = if filter.token.is_empty() {
             TrailRequest::Query(Box::new(filter))
         } else {
-            let feature = "a search by issuer or subject";
-            call.state.version().require(RegionVersion::WEB_IDENTITY, feature)?;
             let token = filter.token.clone();
             TrailRequest::QueryByToken(Box::new((filter, token)))
         };

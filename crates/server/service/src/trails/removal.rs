@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_model::{ErrorCode, KmsError, NodeId, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{AuditHead, RegionVersion, State};
+use keyward_state::{AuditHead, State};
 
 use super::Trails;
 use crate::access::call::OperatorCall;
@@ -56,7 +56,6 @@ impl<E: NodeEnv> Trails<E> {
         node: NodeId,
         pruning: Pruning,
     ) -> Result<Option<u64>, KmsError> {
-        call.state.version().require(RegionVersion::RETIREMENT, "pruning an audit trail")?;
         if pruning.keep_days > KEEP_DAYS_MAX {
             return Err(KmsError::validation(format!("KeepDays must be at most {KEEP_DAYS_MAX}")));
         }

@@ -45,7 +45,6 @@ fn request(name: &str, fields: &[(&str, &str)]) -> OperatorRequest {
         rpc: RPCS.iter().find(|rpc| rpc.name == name).unwrap(),
         parameters: Vec::new(),
         fields: fields.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect(),
-        sha256: [0; 32],
         trace: Trace::default(),
         timeout: TIMEOUT,
     }

@@ -4,8 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use keyward_api::actions::Action;
-use keyward_api::{ActionRequest, CreateKeyRequest, ReplicateKeyRequest, Response};
+use keyward_api::{CreateKeyRequest, ReplicateKeyRequest, Response};
 use keyward_audit::{Filter, RealFiles};
 use keyward_authority::Issuer;
 use keyward_env::{Env, RealEnv};
@@ -17,7 +16,7 @@ use keyward_regions::{
     WantedMaterials, decode, encode, pull, serve_pull,
 };
 use keyward_service::{AccessKeyScope, SigningKey, parse_link_trust};
-use keyward_service::{Call, Kms, Pipeline, Trace};
+use keyward_service::{Call, Kms, Pipeline};
 use keyward_state::{Command, Cursor, ImportOptions, PeerRegion, RegionVersion, codec};
 use keyward_state::{SecretRenewal, SigningScopes, day_of};
 

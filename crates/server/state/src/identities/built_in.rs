@@ -75,13 +75,6 @@ fn all(version: RegionVersion) -> Vec<Arc<Entity>> {
     oldest.into_iter().chain(later).chain(of_auditors).collect()
 }
 
-/// Returns whether the ARN is that of a built-in policy which Regions of this version lack.
-#[must_use]
-pub fn is_later_built_in(arn: &str, version: RegionVersion) -> bool {
-    let has = |version| built_in_policies(version).iter().any(|policy| policy.arn == arn);
-    has(RegionVersion::NEWEST) && !has(version)
-}
-
 fn actions(access: &[Access], version: RegionVersion) -> Vec<&'static str> {
     let operations = Operation::ALL
         .iter()

@@ -67,8 +67,7 @@ impl Document {
 
     /// Returns the first Region version whose binaries parse the policy, and the reason. `None` if
     /// all do.
-    #[must_use]
-    pub fn needs(&self) -> Option<(RegionVersion, &'static str)> {
+    fn needs(&self) -> Option<(RegionVersion, &'static str)> {
         if self.policy().has_unusual_issuer() {
             let syntax = "an IPv6 address or a special character in the issuer of a condition key";
             return Some((RegionVersion::WEB_IDENTITY, syntax));

@@ -48,7 +48,7 @@ pub use self::asked::Asked;
 pub use self::break_glass::{
     BREAK_GLASS_ROLE, BreakGlass, BreakGlassChange, BreakGlassOpening, Consent, Keepers, Openers,
 };
-pub use self::built_in::{BUILT_IN_PREFIX, built_in_policies, is_later_built_in};
+pub use self::built_in::{BUILT_IN_PREFIX, built_in_policies};
 pub use self::changing_roles::ChangingRole;
 pub use self::document::{BoundPolicy, Document, closed_key_policy, default_key_policy};
 pub use self::entity::{Entity, EntityChange, PolicyVersion};

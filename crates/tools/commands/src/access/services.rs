@@ -117,11 +117,7 @@ impl ServiceCommand {
 
 /// Returns the limits of this Region's services, and then of the linked Regions' services.
 async fn scopes(actions: &Actions) -> Result<Vec<ScopeOfService>, Failure> {
-    match actions.all_pages(Request::new(calls::ListServiceScopes)).await {
-        // An earlier release has neither the action nor limits.
-        Err(error) if error.code() == Some(ErrorCode::ValidationException.name()) => Ok(Vec::new()),
-        result => Ok(result?.services),
-    }
+    Ok(actions.all_pages(Request::new(calls::ListServiceScopes)).await?.services)
 }
 
 fn scope_of<'a>(scopes: &'a [ScopeOfService], arn: &str) -> Option<&'a ScopeOfService> {

@@ -2,7 +2,6 @@
 
 use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
-use keyward_model::Reason;
 use keyward_proto::v1;
 
 use crate::principals::all_principals;
@@ -74,11 +73,7 @@ impl Facts {
             unstored,
             recovery_key: recovery_key.map(|response| response.recovery_key),
             trust,
-            key_stores: match hsms {
-                // A node of version 0.6.0 or earlier, so the Region has no stores.
-                Err(error) if error.reason() == Reason::UnknownMethod => Ok(Vec::new()),
-                hsms => hsms.map(|response| response.stores),
-            },
+            key_stores: hsms.map(|response| response.stores),
         }
     }
 }

@@ -141,7 +141,6 @@ pub(crate) fn seal(
     owner_password: &[u8],
     secret: &[u8],
     pcrs: &[u8],
-    may_use_persistent_key: bool,
 ) -> Result<Sealed, TpmError> {
     // Without USER_WITH_AUTH, no password can stand in for the policy.
     let (attributes, policy) = match pcrs {
@@ -154,7 +153,7 @@ pub(crate) fn seal(
     let sensitive = Bytes::new(sized(&Bytes::new([&EMPTY[..], &data].concat())));
     // The derived key comes first, because other software can evict a persistent one.
     let key = match storage_key(link, owner_password) {
-        Err(TpmError::OwnerPassword) if may_use_persistent_key && owner_password.is_empty() => {
+        Err(TpmError::OwnerPassword) if owner_password.is_empty() => {
             persistent_key(link)?.ok_or(TpmError::OwnerPassword)?
         }
         key => key?,

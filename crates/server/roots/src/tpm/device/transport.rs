@@ -270,8 +270,7 @@ mod tests {
             // A scripted response cannot be authentic, because the script lacks the session key.
             assert!(crate::tpm::device::commands::unseal(&mut link(), b"", &sealed).is_err());
             let error =
-                crate::tpm::device::commands::seal(&mut link(), b"", b"secret", &[0], false)
-                    .unwrap_err();
+                crate::tpm::device::commands::seal(&mut link(), b"", b"secret", &[0]).unwrap_err();
             assert!(!error.to_string().is_empty());
             matches!(error, TpmError::Altered)
         });

@@ -5,7 +5,7 @@ use std::sync::LazyLock;
 
 use keyward_model::{EntityKind, KmsError, Reason, SERVICE_ARN_PREFIX};
 use keyward_policy::{PolicyKind, PrincipalName, is_aws_service};
-use keyward_state::{BoundPolicy, Document, Entity, HomeId, RegionVersion, State};
+use keyward_state::{BoundPolicy, Document, Entity, HomeId, State};
 
 use crate::resolve::account_in;
 
@@ -57,7 +57,6 @@ pub(crate) fn is_bound_by_name(state: &State, entity: Option<&Entity>) -> bool {
     entity.is_some_and(|entity| {
         entity.kind == EntityKind::Service
             && entity.home == state.region_id()
-            && state.version() >= RegionVersion::SAFE_RETRIES
             && is_aws_service(entity.name())
     })
 }
@@ -72,19 +71,15 @@ pub(crate) fn bind(
     let mut principals = BTreeMap::new();
     for named in document.policy().principals() {
         let text = &document.text()[named.span.clone()];
-        // Earlier releases cannot parse this spelling of an account.
+        // The binary that a paused Region came from cannot parse this spelling of an account.
         if matches!(named.name, PrincipalName::Account(_))
             && !text.contains(":iam:")
             && text.contains(':')
         {
-            state
-                .version()
-                .require(RegionVersion::STS_ROOTS, &format!("naming {text:.300} here"))?;
+            state.check_not_paused()?;
         }
         let found = find(state, &named.name, homes);
         if found.is_none() && named.name.is_provided_by_aws() {
-            let feature = format!("naming {:.300} here", &document.text()[named.span.clone()]);
-            state.version().require(RegionVersion::SAFE_RETRIES, &feature)?;
             continue;
         }
         let entities = found.ok_or_else(|| {

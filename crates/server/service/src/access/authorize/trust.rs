@@ -9,7 +9,7 @@ use keyward_policy::{
     FurtherClaims, Policy, PolicySource, Principal, PrincipalPolicies, Request, Side, Value,
     WebIdentity, search_steps,
 };
-use keyward_state::{Entity, RegionVersion, Session, SessionKind, State};
+use keyward_state::{Entity, Session, SessionKind};
 
 use super::conditions::{circumstance, stored_tag};
 use super::{Decisions, RecordedDenial, principals, spellings};
@@ -34,14 +34,10 @@ pub(crate) fn claims(identity: &keyward_state::WebIdentity) -> WebIdentity<'_> {
 
 /// Returns the claims that a trust policy sees.
 pub(crate) fn presented<'a>(
-    state: &State,
     identity: WebIdentity<'a>,
     further: &'a FurtherClaims,
 ) -> WebIdentity<'a> {
-    WebIdentity {
-        further: (state.version() >= RegionVersion::CLAIMS).then_some(further),
-        ..identity
-    }
+    WebIdentity { further: Some(further), ..identity }
 }
 
 /// Returns the claims that policies see in a session's calls. As in AWS, the session of a further

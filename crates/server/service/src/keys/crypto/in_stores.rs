@@ -10,7 +10,7 @@ use keyward_env::sabotage::{Bug, on};
 use keyward_hsm::{InnerCiphertext, OuterCiphertext};
 use keyward_model::{CustomKeyStoreType, ErrorCode, KmsError, MessageType};
 use keyward_raft::NodeEnv;
-use keyward_state::{KeyStore, RegionVersion, StoredKey};
+use keyward_state::{KeyStore, StoredKey};
 
 use super::KeyAlgorithm;
 use super::encryption::Cipher;
@@ -135,7 +135,6 @@ impl<E: NodeEnv> Keys<E> {
         bytes: usize,
     ) -> BoxFuture<'a, Result<Vec<u8>, KmsError>> {
         Box::pin(async move {
-            ctx.state.version().require(RegionVersion::KEY_STORES, "A custom key store")?;
             let store = ctx.state.own_key_store(ctx.requester.account(), store)?;
             if store.store_type() == CustomKeyStoreType::External {
                 return Err(KmsError::unsupported(

@@ -25,8 +25,7 @@ pub(super) fn draw(status: &ClusterStatusResponse, state: Markup, links: &[Regio
                         div.line { h2 { (status.region) } (state) }
                         span.aside {
                             (plural(status.keys, "key"))
-                            // Nodes of 0.1.0 report no Region version.
-                            @if status.region_version > 0 { " · Region version " (status.region_version) }
+                            " · Region version " (status.region_version)
                         }
                     }
                     div.nodes.tree[is_tree].loose[!is_tree] {

@@ -5,7 +5,7 @@ use maud::{Markup, html};
 
 use super::limits::Selection;
 use crate::html::charts::meter;
-use crate::html::{Follow, Tone, card, notice, plural, prose, table};
+use crate::html::{Follow, card, plural, table};
 use crate::problem::Problem;
 use crate::visit::Visit;
 
@@ -29,9 +29,6 @@ pub(super) async fn show(
         ]
     };
     let content = html! {
-        @if !listed.enforced {
-            (notice(Tone::Warning, prose("Budgets apply only after `keyward cluster upgrade finalize`.")))
-        }
         (table(&["Account", ">Memory", "Used"], budgets.into_iter().take(ROWS).map(row)))
         @if omitted > 0 {
             p.muted.small { "Not shown: " (plural(omitted, "emptier account")) ". Search for its id to see one." }
