@@ -80,6 +80,13 @@ async fn invalid_invitations_are_rejected() {
     region.wait_serving(1).await;
     let endpoint = region.endpoint(1);
 
+    // Every user of a machine can read the arguments of a process.
+    let config = region.dir.path().join("new-node/keyward.toml");
+    let mut as_argument = Command::new(KEYWARD);
+    as_argument.args(["cluster", "join", &foreign, "--config"]).arg(config);
+    let error = as_argument.output().expect("keyward runs").stderr;
+    assert!(String::from_utf8_lossy(&error).contains("from a pipe or a file"));
+
     // An invitation of another Region, with an unused endpoint, and with the endpoint of this Region.
     // The other Region's own ports may belong to another test by now.
     let unreachable = altered(&foreign, |invited| invited.endpoints = vec![region.endpoint(7)]);
