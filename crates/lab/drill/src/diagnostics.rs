@@ -45,22 +45,6 @@ impl fmt::Display for Diagnostics {
 /// Returns the known name that is most similar to a misspelled one.
 pub fn closest_name(name: &str, known: &[String]) -> Option<String> {
     let (distance, closest) =
-        known.iter().map(|known| (edit_distance(name, known), known)).min()?;
+        known.iter().map(|known| (strsim::levenshtein(name, known), known)).min()?;
     (distance <= 2.max(name.len() / 3)).then(|| closest.clone())
-}
-
-/// Returns the Levenshtein distance: the number of changed characters.
-fn edit_distance(a: &str, b: &str) -> usize {
-    let b: Vec<char> = b.chars().collect();
-    let mut row: Vec<usize> = (0..=b.len()).collect();
-    for (i, x) in a.chars().enumerate() {
-        let mut corner = row[0];
-        row[0] = i + 1;
-        for (j, y) in b.iter().enumerate() {
-            let changed = corner + usize::from(x != *y);
-            corner = row[j + 1];
-            row[j + 1] = changed.min(row[j] + 1).min(corner + 1);
-        }
-    }
-    row[b.len()]
 }
