@@ -2,8 +2,8 @@
 
 use std::path::Path;
 
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, outln, print_json};
+use keyward_terminal::{Failure, shell_word};
 use serde_json::Value;
 
 use crate::region::SavedAccessKey;
@@ -34,7 +34,7 @@ pub(crate) async fn print(
         return Ok(());
     }
     for (name, value) in variables {
-        outln!("export {name}='{}'", value.replace('\'', r"'\''"));
+        outln!("export {name}={}", shell_word(value));
     }
     // SDKs would send the session token of earlier credentials with this access key.
     if !aws.is_empty() {

@@ -5,7 +5,7 @@
 //! * `connect.rs`: the options that connect a command to a Region. `session.rs`: those for a
 //!   caller without a certificate. `members.rs` remembers the nodes.
 //! * `output.rs`: all output, as tables or JSON, of the values in `row.rs`. `failure.rs` has the errors
-//!   of commands.
+//!   of commands. `csv.rs` and `shell.rs` write text for spreadsheets and shells.
 //! * `new_file.rs` and `atomic_file.rs`: files for results, and files that are replaced in one
 //!   step.
 //! * `invitation.rs`: the line that one command prints to invite a node, and another reads.
@@ -33,6 +33,7 @@ mod progress;
 pub mod prompt;
 mod row;
 mod session;
+mod shell;
 mod signals;
 
 pub use atomic_file::{AtomicFile, replace_file};
@@ -45,4 +46,5 @@ pub use new_file::NewFile;
 pub use progress::{progress, status_line, with_spinner};
 pub use row::{Columns, Fields, Row, value};
 pub use session::{SessionArgs, has_option};
+pub use shell::shell_word;
 pub use signals::{on_stop_signal, shutdown_signal};

@@ -20,7 +20,7 @@ use keyward_node::setup::record::write_durably;
 use keyward_node::setup::{absolute, create_directory};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, outln, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, fields, pem};
+use keyward_terminal::{ConnectArgs, Failure, fields, pem, shell_word};
 use x509_parser::prelude::{FromDer, X509Certificate};
 
 use crate::cluster::{WAIT_SECONDS, given_timeout};
@@ -175,15 +175,6 @@ fn read_claimant<'a>(endpoints: &'a [String], key: &Path) -> Result<Claimant<'a>
     Ok(Claimant { endpoints, private_key: block.to_pem(), signing_request, public_key })
 }
 
-/// Quotes a word for a shell, if that is needed.
-pub fn quoted(word: impl std::fmt::Display) -> String {
-    let word = word.to_string();
-    match word.chars().all(|c| c.is_ascii_alphanumeric() || "/._-:,".contains(c)) {
-        true => word,
-        false => format!("'{}'", word.replace('\'', r"'\''")),
-    }
-}
-
 impl ClaimArgs {
     /// Returns the options of a claim that another command makes.
     #[must_use]
@@ -272,10 +263,10 @@ export KEYWARD_ENDPOINTS={}
 export KEYWARD_CA={}
 export KEYWARD_{role}CERT={}
 export KEYWARD_{role}KEY={}",
-                quoted(connect.endpoint.join(",")),
-                quoted(ca_file.display()),
-                quoted(certificate_file.display()),
-                quoted(key.display()),
+                shell_word(connect.endpoint.join(",")),
+                shell_word(ca_file.display()),
+                shell_word(certificate_file.display()),
+                shell_word(key.display()),
             );
         }
     }

@@ -8,13 +8,13 @@ use keyward_commands::cluster_health::fetch_status;
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
-use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
+use keyward_terminal::{ConnectArgs, Failure, fields, shell_word, with_spinner};
 
 use super::description::FRONT;
 use super::directory::{CA, Directory, write_private};
 use super::kit::SECRET;
 use super::{job, kits};
-use crate::cluster::claim::{ClaimArgs, quoted};
+use crate::cluster::claim::ClaimArgs;
 use crate::cluster::release::release;
 
 const VOTERS_PATIENCE: Duration = Duration::from_secs(120);
@@ -58,8 +58,8 @@ pub async fn found(connect: &ConnectArgs, path: &Path) -> Result<(), Failure> {
   1. On the machine for the balancer and the backups:  keyward setup install {}
   2. Connect as its operator:                          . {}
   3. Move {} to a safe. With a backup, it opens every key.",
-            quoted(front.display()),
-            quoted(variables.display()),
+            shell_word(front.display()),
+            shell_word(variables.display()),
             directory.file("recovery.key").display()
         ),
     }
@@ -102,11 +102,11 @@ async fn finish(connect: &ConnectArgs, directory: &Directory) -> Result<(), Fail
     }
     kits::write_plain(directory)?;
     let [ca, certificate, key] =
-        [CA, "certificate.pem", "operator.key"].map(|it| quoted(directory.file(it).display()));
+        [CA, "certificate.pem", "operator.key"].map(|it| shell_word(directory.file(it).display()));
     let text = format!(
         "export KEYWARD_ENDPOINTS={}\nexport KEYWARD_CA={ca}\nexport KEYWARD_OPERATOR_CERT={certificate}\n\
          export KEYWARD_OPERATOR_KEY={key}\n",
-        quoted(description.endpoints().join(","))
+        shell_word(description.endpoints().join(","))
     );
     write_private(&directory.file("env"), text.as_bytes())
 }

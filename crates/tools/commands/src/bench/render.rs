@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use keyward_load::aws::HttpVersion;
 use keyward_load::{Goal, Keys, Latency, Operation, Pace, Plan, Probe, Report, Search};
 use keyward_terminal::output::{errln, outln};
+use keyward_terminal::shell_word;
 
 use super::BenchCommand;
 use super::caller::Caller;
@@ -22,14 +23,7 @@ pub fn json(report: &Report) -> String {
 
 /// Returns the command line of this process, quoted for a shell.
 pub fn command_line() -> String {
-    let quoted = |argument: String| {
-        let plain = |letter: char| letter.is_ascii_alphanumeric() || "-_./:=,@%+".contains(letter);
-        if !argument.is_empty() && argument.chars().all(plain) {
-            return argument;
-        }
-        format!("'{}'", argument.replace('\'', "'\\''"))
-    };
-    let arguments = std::env::args().skip(1).map(quoted);
+    let arguments = std::env::args().skip(1).map(shell_word);
     ["keyward".to_owned()].into_iter().chain(arguments).collect::<Vec<_>>().join(" ")
 }
 

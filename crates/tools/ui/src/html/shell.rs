@@ -2,6 +2,7 @@
 
 use std::fmt::Display;
 
+use keyward_terminal::shell_word;
 use maud::{Markup, Render, html};
 
 use super::is_invisible;
@@ -13,13 +14,10 @@ pub(crate) struct Shell {
     end: String,
 }
 
+/// Quotes a word. Invisible characters become escapes, so that the reader sees what the shell gets.
 fn quoted(word: &str) -> String {
-    let is_plain = |c: char| c.is_ascii_alphanumeric() || "-_./:=,@+".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
-    }
     if !word.contains(is_invisible) {
-        return format!("'{}'", word.replace('\'', r"'\''"));
+        return shell_word(word);
     }
     let escape = |c: char| match c {
         '\'' | '\\' => format!("\\{c}"),
@@ -83,7 +81,7 @@ mod tests {
     #[test]
     fn a_value_never_becomes_an_option() {
         let command = Shell::new("key search").arg("--endpoint=x").option("--tag", Some("-a"));
-        assert_eq!(command.line(), "keyward key search --tag=-a -- --endpoint=x");
+        assert_eq!(command.line(), "keyward key search --tag=-a -- '--endpoint=x'");
     }
 
     #[test]
