@@ -2,10 +2,9 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::fmt::Write;
 use std::time::Duration;
 
-use keyward_terminal::csv_field;
+use keyward_terminal::csv_row;
 use serde::Serialize;
 
 use super::definition::{Drill, SpannedString};
@@ -207,20 +206,18 @@ impl DrillHistory {
             "began_us,sent_us,took_us,load,region,key,operation,subject,value,ended\n".to_owned();
         for call in &self.calls {
             let Some(source) = self.sources.get(call.source) else { continue };
-            let _ = writeln!(
-                text,
-                "{},{},{},{},{},{},{},{:016x},{:016x},{}",
-                call.scheduled_us,
-                call.sent_us,
-                call.latency_us,
-                csv_field(&source.name),
-                source.region,
-                csv_field(&source.key),
-                csv_field(&call.operation),
-                call.ciphertext_hash,
-                call.value,
-                csv_field(&call.outcome)
-            );
+            text += &csv_row(&[
+                &call.scheduled_us.to_string(),
+                &call.sent_us.to_string(),
+                &call.latency_us.to_string(),
+                &source.name,
+                &source.region,
+                &source.key,
+                &call.operation,
+                &format!("{:016x}", call.ciphertext_hash),
+                &format!("{:016x}", call.value),
+                &call.outcome,
+            ]);
         }
         text
     }

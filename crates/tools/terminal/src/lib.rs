@@ -39,7 +39,7 @@ mod signals;
 pub use atomic_file::{AtomicFile, replace_file};
 pub use config_file::{ConfigFile, DEFAULT_CONFIG_FILE, Overrides};
 pub use connect::ConnectArgs;
-pub use csv::csv_field;
+pub use csv::csv_row;
 pub use failure::{Exit, Failure};
 pub use log::{LogFormat, set_log_filter, start_log};
 pub use new_file::NewFile;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use keyward_api::responses::{ReviewedKey, SetId};
-use keyward_terminal::csv_field;
+use keyward_terminal::csv_row;
 use keyward_terminal::output::escape_control;
 use maud::html;
 
@@ -59,12 +59,14 @@ impl Review {
 
     /// Returns one table. Its first column says what a row is about.
     pub fn csv(&self) -> String {
-        let mut csv = COLUMNS.join(",") + "\n";
+        let mut csv = csv_row(&COLUMNS);
         let mut row = |kind: &str, cells: &[(&str, &str)]| {
             let cell = |column| {
                 cells.iter().find(|(name, _)| *name == column).map_or("", |(_, value)| value)
             };
-            csv.extend([kind, &COLUMNS.map(|column| csv_field(cell(column))).join(","), "\n"]);
+            let mut fields = COLUMNS.map(cell);
+            fields[0] = kind;
+            csv += &csv_row(&fields);
         };
         for (name, value) in self.summary() {
             row("summary", &[("Note", &format!("{name}: {value}"))]);
