@@ -13,12 +13,12 @@ use keyward_node::{
     Development, HsmSection, NodeSection, ObserveSection, RegionsSection, TimerProfile, TlsSection,
     certificate_seconds,
 };
+use keyward_outgoing::{Page, get_page};
 use keyward_proto::v1;
 use keyward_roots::{FileOptions, RootSpec};
 use keyward_terminal::output::errln;
 use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::{AWS_OFFSET, KMIP_OFFSET, OBSERVE_OFFSET, POLL_INTERVAL, READY_TIMEOUT, directory};
 
@@ -28,18 +28,9 @@ pub(super) const EXCLUDED_FILE: &str = "excluded";
 const HTTP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Fetches a page from the server for health checks and metrics of a node.
-pub async fn http_get(endpoint: &str, path: &str) -> std::io::Result<String> {
-    let ask = async {
-        let mut stream = tokio::net::TcpStream::connect(endpoint).await?;
-        let request =
-            format!("GET {path} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n\r\n");
-        stream.write_all(request.as_bytes()).await?;
-        let mut page = String::new();
-        stream.read_to_string(&mut page).await?;
-        Ok(page)
-    };
+pub async fn http_get(endpoint: &str, path: &str) -> std::io::Result<Page> {
     let timed_out = || Err(std::io::Error::from(std::io::ErrorKind::TimedOut));
-    RealEnv.timeout(HTTP_TIMEOUT, ask).await.unwrap_or_else(timed_out)
+    RealEnv.timeout(HTTP_TIMEOUT, get_page(endpoint, path)).await.unwrap_or_else(timed_out)
 }
 
 /// The configuration of a development Region, as saved in `dev.json`.
@@ -555,11 +546,10 @@ impl DevRegion {
         for node in 1..=self.config.nodes {
             let mut response = "no response".to_owned();
             while !self.is_excluded(node) {
-                if let Ok(latest) = http_get(&self.observe_endpoint(node), "/readyz?once").await {
-                    response = latest;
-                }
-                if response.starts_with("HTTP/1.1 200") {
-                    break;
+                match http_get(&self.observe_endpoint(node), "/readyz?once").await {
+                    Ok(page) if page.status == 200 => break,
+                    Ok(page) => response = page.text,
+                    Err(_) => {}
                 }
                 if RealEnv.boot_now() >= end {
                     return Err(self.not_ready(&format!(
@@ -575,8 +565,8 @@ impl DevRegion {
 
     /// Waits until every node may use multi-Region keys.
     pub async fn wait_admitted(&self, end: Duration) -> Result<(), Failure> {
-        let is_admitted = |page: String| {
-            page.lines().any(|line| {
+        let is_admitted = |page: Page| {
+            page.text.lines().any(|line| {
                 line.starts_with("keyward_multi_region_admitted") && line.ends_with(" 1")
             })
         };

@@ -8,9 +8,9 @@ use std::process::{ExitStatus, Stdio};
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
+use keyward_outgoing::get_page;
 use keyward_terminal::Failure;
 use rustix::process::{Pid, Signal, kill_process_group};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::process::{Child, Command};
 
@@ -131,19 +131,8 @@ impl Probe {
     }
 
     /// Returns the status, once the whole response has arrived.
-    async fn get(&self) -> std::io::Result<String> {
-        let Self { address, path } = self;
-        let mut stream = TcpStream::connect(address).await?;
-        stream
-            .write_all(
-                format!("GET /{path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n")
-                    .as_bytes(),
-            )
-            .await?;
-        let mut start = [0; "HTTP/1.1 200".len()];
-        stream.read_exact(&mut start).await?;
-        tokio::io::copy(&mut stream, &mut tokio::io::sink()).await?;
-        Ok(String::from_utf8_lossy(&start["HTTP/1.1 ".len()..]).into_owned())
+    async fn get(&self) -> std::io::Result<u16> {
+        Ok(get_page(&self.address, &format!("/{}", self.path)).await?.status.as_u16())
     }
 }
 
@@ -224,21 +213,22 @@ impl Application {
 
     /// Runs the command once, or probes the service once.
     pub async fn operate(&self, patience: Duration) -> Result<Outcome, Failure> {
-        let problem =
-            match &self.probe {
-                Some(probe) => {
-                    RealEnv.timeout(patience, probe.get()).await.map(|status| match status {
-                        Ok(status) => (!status.starts_with('2')).then(|| format!("HTTP {status}")),
-                        Err(error) => Some(error.kind().to_string()),
-                    })
-                }
-                None => RealEnv.timeout(patience, self.launch.spawn()?.child.wait()).await.map(
-                    |status| match status {
+        let problem = match &self.probe {
+            Some(probe) => {
+                RealEnv.timeout(patience, probe.get()).await.map(|status| match status {
+                    Ok(status) => (!(200..300).contains(&status)).then(|| format!("HTTP {status}")),
+                    Err(error) => Some(error.kind().to_string()),
+                })
+            }
+            None => {
+                RealEnv.timeout(patience, self.launch.spawn()?.child.wait()).await.map(|status| {
+                    match status {
                         Ok(status) => (!status.success()).then(|| status.to_string()),
                         Err(error) => Some(error.to_string()),
-                    },
-                ),
-            };
+                    }
+                })
+            }
+        };
         Ok(problem.map_or(Outcome::TimedOut, |problem| {
             problem.map_or(Outcome::Succeeded, Outcome::Failed)
         }))

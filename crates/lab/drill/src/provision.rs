@@ -162,7 +162,7 @@ impl DevProcess {
             let Ok(page) = http_get(&region.observe_endpoint(node), "/metrics").await else {
                 continue;
             };
-            let values = page.lines().filter(|line| {
+            let values = page.text.lines().filter(|line| {
                 line.strip_prefix(name).is_some_and(|rest| rest.starts_with([' ', '{']))
             });
             let values = values.filter_map(|line| line.rsplit(' ').next()?.parse::<f64>().ok());

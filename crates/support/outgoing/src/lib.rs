@@ -8,6 +8,7 @@
 //! * `dial.rs` connects, and `proxy.rs` does so through the operator's HTTP proxy.
 //! * `route.rs` says where a client may connect, and `pool.rs` keeps its connections.
 //! * `client.rs` sends and repeats requests, and limits responses.
+//! * `page.rs` gets one page without TLS, such as the metrics of a node.
 
 #[cfg(feature = "all-algorithms")]
 mod algorithms;
@@ -16,6 +17,7 @@ mod dial;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
+mod page;
 mod pool;
 mod proxy;
 mod route;
@@ -25,6 +27,7 @@ mod trust;
 pub use algorithms::tls_provider;
 pub use client::{Body, BodyError, Client, Reply, SendError, body, with_retries};
 pub use dial::{ADDRESSES_MAX, addresses_to_try, connect_checked};
+pub use page::{Page, get_page};
 pub use pool::Limits;
 pub use proxy::{ProxyError, check_proxy};
 pub use route::{Dialed, Reach, Route, Server};

@@ -253,8 +253,8 @@ impl Upgrade {
         let binary = if region.chosen_binary(node)? == self.link(new) { new } else { old };
         let endpoint = region.observe_endpoint(node);
         let readiness = http_get(&endpoint, "/readyz?once").await.ok()?;
-        let is_ready = readiness.starts_with("HTTP/1.1 200");
-        let metrics = http_get(&endpoint, "/metrics").await.ok()?;
+        let is_ready = readiness.status == 200;
+        let metrics = http_get(&endpoint, "/metrics").await.ok()?.text;
         Some(NodeVersion {
             node,
             binary: binary.name,

@@ -7,9 +7,9 @@ use std::time::Duration;
 use clap::Args;
 use keyward_backup::store::file_failure;
 use keyward_env::{Env, RealEnv};
+use keyward_outgoing::get_page;
 use keyward_terminal::output::{Format, errln, outln, print_json, print_list};
 use keyward_terminal::{DEFAULT_CONFIG_FILE, Failure, fields, row};
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
 
 use super::description::FRONT;
 use super::kit::{INVITATION, Kit};
@@ -89,17 +89,12 @@ async fn not_ready(mut address: SocketAddr) -> Option<String> {
             Ipv6Addr::LOCALHOST.into()
         });
     }
-    let ask = async {
-        let (mut stream, mut response) =
-            (tokio::net::TcpStream::connect(address).await?, String::new());
-        stream.write_all(b"GET /readyz HTTP/1.0\r\n\r\n").await?;
-        stream.take(1 << 16).read_to_string(&mut response).await.map(|_| response)
-    };
-    let Some(Ok(response)) = RealEnv.timeout(Duration::from_secs(5), ask).await else {
-        return Some("the node does not respond".to_owned());
-    };
-    let body = response.split_once("\r\n\r\n").map_or("", |(_, body)| body.trim());
-    (response.split(' ').nth(1) != Some("200")).then(|| body.to_owned())
+    let address = address.to_string();
+    match RealEnv.timeout(Duration::from_secs(5), get_page(&address, "/readyz")).await {
+        Some(Ok(page)) if page.status == 200 => None,
+        Some(Ok(page)) => Some(page.text.trim().to_owned()),
+        _ => Some("the node does not respond".to_owned()),
+    }
 }
 
 async fn until_ready(address: SocketAddr) -> Result<(), Failure> {

@@ -10,16 +10,14 @@ use std::time::Duration;
 use flate2::Compression;
 use flate2::write::GzEncoder;
 use keyward_env::{Env, RealEnv};
+use keyward_outgoing::get_page;
 use keyward_terminal::Failure;
 use serde_json::Value;
-use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
 
 use super::facts::{Fact, Facts};
 use crate::NodeSettings;
 
 const METRICS_TIMEOUT: Duration = Duration::from_secs(10);
-const METRICS_BYTES_MAX: u64 = 16 << 20;
 
 /// The name and the content of a file in the archive.
 pub type Entry = (&'static str, String);
@@ -39,12 +37,8 @@ async fn metrics(mut address: SocketAddr) -> io::Result<String> {
     if address.ip().is_unspecified() {
         address.set_ip(Ipv4Addr::LOCALHOST.into());
     }
-    let mut stream = TcpStream::connect(address).await?;
-    stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n").await?;
-    let mut response = String::new();
-    stream.take(METRICS_BYTES_MAX).read_to_string(&mut response).await?;
-    match response.split_once("\r\n\r\n") {
-        Some((head, body)) if head.split(' ').nth(1) == Some("200") => Ok(body.to_owned()),
+    match get_page(&address.to_string(), "/metrics").await? {
+        page if page.status == 200 => Ok(page.text),
         _ => Err(io::Error::other("the response is not a page of metrics")),
     }
 }
