@@ -10,6 +10,7 @@ use base64::prelude::{BASE64_STANDARD, Engine};
 use http::{HeaderValue, Uri};
 use hyper_util::client::legacy::connect::HttpConnector;
 use hyper_util::client::legacy::connect::proxy::Tunnel;
+use hyper_util::client::proxy::matcher::Matcher;
 use ipnet::IpNet;
 use keyward_model::describe;
 use percent_encoding::percent_decode_str;
@@ -49,8 +50,8 @@ pub fn check_proxy() -> Result<(), ProxyError> {
 pub(crate) struct Proxy {
     uri: Uri,
     authorization: Option<HeaderValue>,
-    direct_domains: Vec<String>,
-    direct_networks: Vec<IpNet>,
+    /// Knows the hosts that are reached directly.
+    matcher: Matcher,
 }
 
 impl Proxy {
@@ -73,34 +74,29 @@ impl Proxy {
                 if !host.is_empty() && address == format!("{host}:{port}") => {}
             _ => return Err(ProxyError::Url),
         }
+        // The matcher gets no password, because it changes one that is not UTF-8.
         let basic = |user| {
             format!("Basic {}", BASE64_STANDARD.encode(Vec::from_iter(percent_decode_str(user))))
         };
         let authorization =
             user.map(|user| basic(user).try_into()).transpose().map_err(|_| ProxyError::Url)?;
-        let mut proxy =
-            Self { uri, authorization, direct_domains: Vec::new(), direct_networks: Vec::new() };
-        for (entry, place) in
-            exceptions.split(',').map(str::trim).zip(1..).filter(|(it, _)| !it.is_empty())
-        {
-            let domain = entry.trim_matches('.');
-            match entry.parse().or_else(|_| entry.parse::<IpAddr>().map(IpNet::from)) {
-                Ok(network) => proxy.direct_networks.push(network),
-                Err(_) if DnsName::try_from(domain).is_ok() => {
-                    proxy.direct_domains.push(format!(".{}", domain.to_ascii_lowercase()))
-                }
-                Err(_) => return Err(ProxyError::Exception(place)),
-            }
+        // The matcher would take a mistyped entry for a domain, and never match it.
+        let is_valid = |entry: &str| {
+            entry.is_empty()
+                || entry.parse::<IpNet>().is_ok()
+                || entry.parse::<IpAddr>().is_ok()
+                || DnsName::try_from(entry.strip_prefix('.').unwrap_or(entry)).is_ok()
+        };
+        if let Some(index) = exceptions.split(',').position(|entry| !is_valid(entry.trim())) {
+            return Err(ProxyError::Exception(index + 1));
         }
-        Ok(proxy)
+        let matcher = Matcher::builder().https(uri.to_string()).no(exceptions).build_strict();
+        Ok(Self { uri, authorization, matcher: matcher.map_err(|_| ProxyError::Url)? })
     }
 
     fn is_direct(&self, host: &str) -> bool {
-        let name = format!(".{}", host.trim_end_matches('.').to_ascii_lowercase());
-        match host.parse::<IpAddr>() {
-            Ok(address) => self.direct_networks.iter().any(|network| network.contains(&address)),
-            Err(_) => self.direct_domains.iter().any(|domain| name.ends_with(domain)),
-        }
+        let uri = format!("https://{}", authority(host, 443)).parse();
+        uri.is_ok_and(|uri| self.matcher.intercept(&uri).is_none())
     }
 
     pub fn is_local(&self) -> bool {
@@ -110,8 +106,7 @@ impl Proxy {
 
     /// Asks the proxy for a connection to a name or an address.
     pub async fn tunnel(&self, host: &str, port: u16) -> io::Result<TcpStream> {
-        let target =
-            if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") };
+        let target = authority(host, port);
         let mut tcp = HttpConnector::new();
         tcp.set_nodelay(true);
         let mut tunnel = Tunnel::new(self.uri.clone(), tcp);
@@ -124,6 +119,10 @@ impl Proxy {
         };
         Ok(tunnel.oneshot(uri).await.map_err(failed)?.into_inner())
     }
+}
+
+fn authority(host: &str, port: u16) -> String {
+    if host.contains(':') { format!("[{host}]:{port}") } else { format!("{host}:{port}") }
 }
 
 #[cfg(test)]
@@ -142,6 +141,17 @@ mod tests {
         assert_eq!(Proxy::parse("http://a:1", "a,b:443").err(), Some(ProxyError::Exception(2)));
         for url in ["a:1", "https://a:1", "http://a", "http://:1", "http://a:1/b", "http://a:0"] {
             assert_eq!(Proxy::parse(url, "").err(), Some(ProxyError::Url), "{url}");
+        }
+    }
+
+    #[test]
+    fn a_password_reaches_the_proxy_byte_for_byte() {
+        for (user, sent) in [("u:%E4", &b"u:\xe4"[..]), ("u:p@ss", b"u:p@ss")] {
+            let proxy = Proxy::parse(&format!("http://{user}@proxy:3128"), "").unwrap();
+            assert_eq!(
+                proxy.authorization.unwrap(),
+                format!("Basic {}", BASE64_STANDARD.encode(sent))
+            );
         }
     }
 
