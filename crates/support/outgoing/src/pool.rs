@@ -1,4 +1,8 @@
 //! The connections to one server.
+//!
+//! The client of `hyper-util` does not suit the short deadline of an XKS proxy. It stops opening a
+//! connection when the caller gives up, so it never reaches a distant proxy. And when idle
+//! connections have died silently, each of them fails one call.
 
 use std::io;
 use std::pin::pin;
