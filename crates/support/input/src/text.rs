@@ -1,4 +1,7 @@
 //! Encodings, byte order marks, line ends, and positions in a text.
+//!
+//! The standard library decodes. `encoding_rs` leaves a copy of a secret in memory, if its file is in
+//! UTF-8 and has 64 bytes or more. It also has no UTF-32, and needs a byte order mark to find UTF-16.
 
 use std::ops::Deref;
 
