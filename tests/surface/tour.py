@@ -473,6 +473,7 @@ def replication(k: Shell, regions: Regions) -> None:
     wait_until(lambda: k("region report")["Reconciliations"])
     k(f"region reconcile {key} separate")
     k("region admit")
+    wait_until(lambda: not json.loads(k.text("region history --output json"))["UncheckedRegions"])
     k("region history")
     k("region dismiss-conflicts 0")
     reopened = k(f"key policy show {key}")
