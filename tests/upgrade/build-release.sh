@@ -34,9 +34,7 @@ if [ ! -d "$binaries" ]; then
             printf '%s.opt-level = 2\n' "$slow"
         done
     } >>Cargo.toml
-    set -- keyward
-    if [ -d crates/s3 ] || [ -d crates/tools/s3 ]; then set -- keyward keyward-s3; fi
-    for name; do
+    for name in keyward keyward-s3; do
         ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR=$rocksdb \
             cargo build --quiet --locked --workspace --profile "$profile" --target-dir ../target --bin "$name" 9>&-
         strip -o "$binaries.new/$name" "../target/$profile/$name"

@@ -62,4 +62,4 @@ def running_proxy(deployment: Deployment) -> Iterator[xks_proxy.XksProxy]:
 
 def connect(node: Node, store: str) -> None:
     node.text("key-store", "connect", store)
-    wait_until(lambda: node("key-store", "describe", store)["ConnectionState"] == "CONNECTED")
+    wait_until(lambda: node("key-store", "show", store)["ConnectionState"] == "CONNECTED")

@@ -1,4 +1,4 @@
-"""Fills two Regions with the kinds of objects that every version knows, from commit 7133692 on."""
+"""Fills two Regions with the kinds of objects that every fixture has. Subclasses add those of later releases."""
 
 import shutil
 from typing import Any
@@ -24,10 +24,7 @@ def user(name: str) -> str:
 
 
 class Objects:
-    """Creates the objects, and collects the calls that show them. Commands have the form of commit 7133692."""
-
-    bundle_command = "card"
-    describe, inspect = "describe", "inspect"
+    """Creates the objects, and collects the calls that show them."""
 
     def __init__(self, deployment: Deployment) -> None:
         self.deployment, self.eu, self.us = deployment, deployment.eu, deployment.us
@@ -50,7 +47,7 @@ class Objects:
         self.save(f"{OTHER_REGION}/passphrase", "a passphrase for the fixture")
         self.initialize(self.us, PASSPHRASE_ROOT)
         self.recover_from_lost_node()
-        self.deployment.link(self.bundle_command)
+        self.deployment.link()
         self.remove_node()
         self.forget_region()
         self.lose_changes()
@@ -102,14 +99,14 @@ class Objects:
         kinds = ["--kind", "administrator", "--kind", "user"]
         node("principal", "create", user(f"admin-{node.region}"), *kinds, "--out", f"{node.region}/admin")
 
-    def join(self, node: Node, invitation: str) -> Any:
-        return node("cluster", "join", invitation, "--config", node.config)
+    def join(self, node: Node, inviter: Node) -> Any:
+        return node("cluster", "join", "--config", node.config, stdin=inviter("cluster", "invite")["Token"])
 
     def add_node(self) -> tuple[Node, int]:
         node = self.deployment.further_node(REGION, "further")
         shutil.rmtree(node.directory, ignore_errors=True)
         self.configure(node, FILE_ROOT)
-        node_id = self.join(node, self.eu("cluster", "invite")["Token"])["NodeId"]
+        node_id = self.join(node, self.eu)["NodeId"]
         node.start()
         wait_until(lambda: [member["Role"] for member in self.eu("cluster", "status")["Nodes"]] == ["voter"] * 2)
         return node, node_id
@@ -126,18 +123,15 @@ class Objects:
         self.eu.text("cluster", "remove", node_id)
         node.kill()
         shutil.rmtree(node.directory)
-        self.deployment.link(self.bundle_command)
+        self.deployment.link()
 
     def forget_region(self) -> None:
         third = self.deployment.further_node("ap-south-1", "ap-south-1")
         self.initialize(third, FILE_ROOT)
-        self.eu("region", "add", self.save("third.bundle", third.text("region", self.bundle_command, "--output=table")))
+        self.eu("region", "add", self.save("third.bundle", third.text("region", "peer-bundle", "--output=table")))
         third.stop()
         self.eu.text("region", "forget", third.region)
         shutil.rmtree(third.directory)
-
-    def promote(self, node: Node, lost: str) -> None:
-        node("region", "promote", lost, "--force")
 
     def lose_changes(self) -> None:
         """Leaves three reports of changes that a promotion has lost, and resolves two of them."""
@@ -149,7 +143,7 @@ class Objects:
         self.eu.stop()
         self.us.start()
         self.us.text("region", "admit")
-        self.promote(self.us, REGION)
+        self.us("region", "promote", "--lost", REGION, "--force")
         self.eu.start()
         wait_until(lambda: len(self.eu("region", "report")["Reconciliations"]) == len(keys))
         self.eu.text("region", "reconcile", keys[1], "discard")
@@ -171,7 +165,7 @@ class Objects:
 
     def move_primary(self, key: str, node: Node, other: Node) -> None:
         node.text("key", "update-primary", key, other.region)
-        wait_until(lambda: node("key", self.describe, key)["KeyState"] == "Enabled")
+        wait_until(lambda: node("key", "show", key)["KeyState"] == "Enabled")
         self.deployment.wait_until_replicated()
 
     def encrypt(
@@ -191,8 +185,10 @@ class Objects:
 
     def check_keys_that_age(self) -> None:
         key = self.keys[REGION].pop("deleted")
-        wait_until(lambda: not self.eu.succeeds("key", self.describe, key))
-        self.show(self.eu, "key", self.describe, key, error="NotFoundException")
+        # The date has passed while the Region was off, so the deletion waits for an operator.
+        wait_until(lambda: self.eu.succeeds("region", "confirm-deletions", key))
+        wait_until(lambda: not self.eu.succeeds("key", "show", key))
+        self.show(self.eu, "key", "show", key, error="NotFoundException")
         self.show(self.eu, "key", "deletion", "status", key, ignored=["Nodes"])
 
     def create_keys(self) -> None:
@@ -218,7 +214,7 @@ class Objects:
         self.save("files/document", "".join(f"line {number}\n" for number in range(7000)))
         for file, options in [("files/document", []), ("files/message", ["--signed"])]:
             eu.text("file", "encrypt", "--key-id", key, file, "--out", f"{file}.encrypted", "--context=a=b", *options)
-            self.show(eu, "file", self.inspect, f"{file}.encrypted")
+            self.show(eu, "file", "show", f"{file}.encrypted")
 
         disabled = self.key(eu, "disabled")
         self.encrypt(disabled, "disabled", error="DisabledException")
@@ -286,8 +282,11 @@ class Objects:
     # Roots
 
     def add_shamir_root(self, *options: Argument) -> list[str]:
-        root = self.eu("root", "add", 1, "shamir", *options, "--shares", 3)["RootId"]
-        return [self.eu("root", "take-share", 1, root)["Share"] for _ in range(3)]
+        keepers = ["ada", "max", "lee"]
+        for name in keepers:
+            self.principal(name, "operator")
+        root = self.eu("root", "add", 1, "shamir", *options, *(f"--keeper={user(name)}" for name in keepers))["RootId"]
+        return [self.eu("root", "take-share", 1, root, caller=f"{REGION}/{name}")["Share"] for name in keepers]
 
     def create_roots(self) -> None:
         eu, directory = self.eu, self.eu.directory
@@ -312,7 +311,7 @@ class Objects:
         self.show(node, "root", "list", ignored=["Place", "Health", "Reason"], in_snapshot=False)
 
     def show_key(self, node: Node, key: str) -> None:
-        for verb in [self.describe, "tags", "rotations"]:
+        for verb in ["show", "tags", "rotations"]:
             self.show(node, "key", verb, key)
         if key.startswith("mrk-"):
             self.show(node, "key", "replication", key, ignored=["Change"])
@@ -321,7 +320,7 @@ class Objects:
         for node in self.deployment.nodes.values():
             node.text("snapshot", "save", f"{node.region}.snapshot")
             self.show_region(node)
-        self.show(self.us, "snapshot", self.inspect, f"{OTHER_REGION}.snapshot")
+        self.show(self.us, "snapshot", "show", f"{OTHER_REGION}.snapshot")
         self.send_calls()
 
     def send_calls(self) -> None:

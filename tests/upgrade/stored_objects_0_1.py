@@ -45,26 +45,9 @@ def private_pem(key: rsa.RSAPrivateKey | ec.EllipticCurvePrivateKey) -> bytes:
 
 
 class Objects01(Objects):
-    """Commands have the form of version 0.1.0."""
-
-    bundle_command = "peer-bundle"
-
     def configure(self, node: Node, root: str, further: str = "") -> None:
         compress = "compress = true\n" if node.region == REGION else ""
         super().configure(node, root, f'{compress}[aws]\nlisten = "{node.aws_address}"\ntls = false\n')
-
-    def join(self, node: Node, invitation: str) -> Any:
-        return node("cluster", "join", "--config", node.config, stdin=invitation)
-
-    def promote(self, node: Node, lost: str) -> None:
-        node("region", "promote", "--lost", lost, "--force")
-
-    def add_shamir_root(self, *options: Argument) -> list[str]:
-        keepers = ["ada", "max", "lee"]
-        for name in keepers:
-            self.principal(name, "operator")
-        root = self.eu("root", "add", 1, "shamir", *options, *(f"--keeper={user(name)}" for name in keepers))["RootId"]
-        return [self.eu("root", "take-share", 1, root, caller=f"{REGION}/{name}")["Share"] for name in keepers]
 
     def create_keys_that_age(self) -> None:
         super().create_keys_that_age()
@@ -73,7 +56,7 @@ class Objects01(Objects):
     def check_keys_that_age(self) -> None:
         super().check_keys_that_age()
         key = self.keys[REGION]["import-expired"]
-        wait_until(lambda: self.eu("key", self.describe, key)["KeyState"] == "PendingImport")
+        wait_until(lambda: self.eu("key", "show", key)["KeyState"] == "PendingImport")
 
     def change(self) -> None:
         super().change()
@@ -276,8 +259,8 @@ class Objects01(Objects):
         eu.text("policy", "put", "all", "user/s3-user", self.document(allow("s3:*"), allow("kms:*")))
         self.credentials("s3-user", eu("access-key", "create", user("s3-user")))
         with self.deployment.s3_server():
-            self.create_objects(eu("key", self.describe, "alias/main")["Arn"])
-        self.keys[REGION]["managed"] = eu("key", self.describe, "alias/aws/s3")["KeyId"]
+            self.create_objects(eu("key", "show", "alias/main")["Arn"])
+        self.keys[REGION]["managed"] = eu("key", "show", "alias/aws/s3")["KeyId"]
 
     def create_objects(self, key: str) -> None:
         for bucket in ["plain", "encrypted", "removed"]:
@@ -342,10 +325,10 @@ class Objects01(Objects):
             )
 
     def show_key(self, node: Node, key: str) -> None:
-        if node("key", self.describe, key)["KeySpec"] == "SYMMETRIC_DEFAULT":
+        if node("key", "show", key)["KeySpec"] == "SYMMETRIC_DEFAULT":
             super().show_key(node, key)
         else:
-            self.show(node, "key", self.describe, key)
+            self.show(node, "key", "show", key)
 
     def record(self) -> None:
         with self.deployment.s3_server():

@@ -4,7 +4,7 @@ import shutil
 
 from processes import Process
 from stored_objects import FILE_ROOT, user
-from stored_objects_0_10 import Objects010
+from stored_objects_0_9 import Objects09
 from stored_regions import Deployment, Node
 from support import wait_until
 
@@ -36,9 +36,7 @@ def encrypt_with_new_key(node: Node, name: str) -> None:
     (node.deployment.directory / f"files/history-{name}.ciphertext").write_text(blob)
 
 
-class Objects019(Objects010):
-    """Commands have the form of version 0.19.0."""
-
+class Objects019(Objects09):
     def record(self) -> None:
         node, early = third_node(self.deployment), f"{THIRD_REGION}/early.snapshot"
         self.initialize(node, FILE_ROOT)

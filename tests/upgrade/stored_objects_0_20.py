@@ -26,10 +26,6 @@ def start_all(nodes: list[Node]) -> None:
 
 
 class Objects020(Objects019):
-    """Commands have the form of version 0.20.0."""
-
-    describe = inspect = "show"
-
     def configure(self, node: Node, root: str, further: str = "") -> None:
         super().configure(node, root, further)
         if node is self.eu or node.region == CRASHED_REGION:
@@ -59,7 +55,7 @@ class Objects020(Objects019):
         self.initialize(first, FILE_ROOT)
         for node in nodes[1:]:
             self.configure(node, FILE_ROOT)
-            self.join(node, first("cluster", "invite")["Token"])
+            self.join(node, first)
             node.start()
         wait_until(lambda: [member["Role"] for member in first("cluster", "status")["Nodes"]] == ["voter"] * 3)
         encrypt_with_new_key(first, "applied")

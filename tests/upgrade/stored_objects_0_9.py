@@ -18,8 +18,6 @@ BACKUPS = f"backups/{REGION}"
 
 
 class Objects09(Objects01):
-    """Commands have the form of version 0.9.0."""
-
     def configure(self, node: Node, root: str, further: str = "") -> None:
         super().configure(node, root, further)
         if node is self.eu:
@@ -48,7 +46,7 @@ class Objects09(Objects01):
         key = self.eu("key", "create", "--key-store", store, "--alias", f"alias/{store}", *options)["KeyId"]
         blob = self.eu("key", "encrypt", key, "files/message", "--context", "a=b")["CiphertextBlob"]
         self.save(f"files/{store}.ciphertext", blob)
-        self.show(self.eu, "key", self.describe, key)
+        self.show(self.eu, "key", "show", key)
 
     def create_store_in_token(self) -> None:
         eu = self.eu

@@ -215,11 +215,11 @@ class Deployment:
         for node in self.nodes.values():
             node.stop()
 
-    def link(self, bundle_command: str = "peer-bundle") -> None:
+    def link(self) -> None:
         """Gives each Region the current address of the other one."""
         for node, peer in [(self.eu, self.us), (self.us, self.eu)]:
             bundle = self.directory / f"{peer.region}.bundle"
-            bundle.write_text(peer.text("region", bundle_command, "--output", "table"))
+            bundle.write_text(peer.text("region", "peer-bundle", "--output", "table"))
             node.approved("region", "add", bundle)
         self.wait_until_replicated()
 

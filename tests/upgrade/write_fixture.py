@@ -1,9 +1,9 @@
-"""Has the binaries of a released commit write `fixtures/COMMIT`, which `test_stored_data.py` opens.
+"""Has the binaries of a new release write `fixtures/COMMIT`, which `test_stored_data.py` opens.
 
-    PYTHONPATH=tests/clients target/venv/bin/python -B tests/upgrade/write_fixture.py ac50cd6
+    PYTHONPATH=tests/clients target/venv/bin/python -B tests/upgrade/write_fixture.py COMMIT
 
-Never write a fixture again to make a test pass. For a new release, add a subclass of the last one's objects to
-`RELEASES`. All keys and secrets in a fixture are made for it, and protect nothing.
+Never write a fixture again to make a test pass. For a new release, extend the last one's objects with a subclass.
+All keys and secrets in a fixture are made for it, and protect nothing.
 
 | file | contents |
 |---|---|
@@ -19,32 +19,18 @@ import tarfile
 from pathlib import Path
 
 from stored_calls import save_calls
-from stored_objects import CREATED, OPENED, Objects
-from stored_objects_0_1 import Objects01
-from stored_objects_0_9 import Objects09
-from stored_objects_0_10 import Objects010
-from stored_objects_0_19 import Objects019
+from stored_objects import CREATED, OPENED
 from stored_objects_0_20 import Objects020
 from stored_regions import WRITTEN_IN, WRITTEN_PORT, Clock, Deployment
 from support import ROOT, ignore_aws_configuration
 
-RELEASES = {
-    "7133692": Objects,
-    **dict.fromkeys(["ac50cd6", "66e5591", "9065a7b", "728f2db", "dc87631", "62cb4af"], Objects01),
-    "b3a7e88": Objects09,
-    **dict.fromkeys(
-        ["bce37ef", "0ffb1e5", "03f3f68", "a73fa9f", "d21a691", "5ec03ad", "458b1db", "681116f", "0eea2a9"], Objects010
-    ),
-    "76fa964": Objects019,
-    "f130d28e": Objects020,
-}
 HERE = Path(__file__).resolve().parent
 
 
 def write(commit: str, binaries: Path) -> None:
     WRITTEN_IN.mkdir()
     with Deployment(binaries / "keyward", WRITTEN_IN, WRITTEN_PORT, Clock(CREATED)) as deployment:
-        calls = RELEASES[commit](deployment).write()
+        calls = Objects020(deployment).write()
         # One node crashes, so that the next start has to recover its databases and its audit trail.
         deployment.us.stop()
         deployment.eu.kill()
@@ -73,7 +59,7 @@ def without_leftovers(file: tarfile.TarInfo) -> tarfile.TarInfo | None:
 
 def main() -> None:
     parser = argparse.ArgumentParser(description="Write the fixture of a released commit.")
-    parser.add_argument("commit", choices=RELEASES)
+    parser.add_argument("commit")
     parser.add_argument("--binaries", type=Path, help=argparse.SUPPRESS)
     arguments = parser.parse_args()
     if arguments.binaries is None:
