@@ -341,7 +341,7 @@ def test_linked_regions_finalize_in_either_order_and_catch_up(old, first):
 
 
 @pytest.mark.parametrize("commit", ["ac50cd6", "76fa964"])
-def test_a_region_whose_certificates_have_all_expired_is_finalized(old):
+def test_a_region_whose_certificates_have_all_expired_is_finalized(old, commit):
     node, old.clock = old.eu, Clock(f"{old.clock.now().year + 2}-06-01 00:00:00")
     node.text("cluster", "recover-operator", "--config", node.config, "--out", "recovered")
     for suffix in ["pem", "key"]:
@@ -354,7 +354,9 @@ def test_a_region_whose_certificates_have_all_expired_is_finalized(old):
     node.approved("principal", "renew", user(f"admin-{REGION}"), "--out", f"{REGION}/admin")
     assert_same_files(old)
     # The date of its deletion has passed while nobody could cancel it.
-    assert node("key", "show", "alias/pending-deletion")["KeyState"] == "PendingDeletion"
+    shown = [call.response for call in calls_of(commit) if call.arguments[:2] == ["key", "show"]]
+    (key,) = (key["KeyId"] for key in shown if key.get("Description") == "pending-deletion")
+    assert node("key", "show", key)["KeyState"] == "PendingDeletion"
 
 
 @pytest.mark.parametrize("commit", ["ac50cd6", "76fa964"])
