@@ -90,3 +90,7 @@ def test_an_outside_authority_keeps_its_principals_and_gets_no_others(old):
     names = ["outside", "revoked", "new"]
     assert [certifies(earlier, name) for name in names] == [True, True, False]
     assert [certifies(later, name) for name in names] == [True, False, False]
+    for name in names[:2]:
+        old.eu.approved("user", "tag", name, "team=shop")
+        old.eu.approved("principal", "renew", user(name), "--out", f"{name}-renewed")
+    assert [certifies(later, name) for name in names] == [True, False, False]

@@ -9,7 +9,7 @@ use keyward_sealed::SealedToken;
 use serde::{Deserialize, Serialize};
 
 use crate::identities::holders::Holders;
-use crate::identities::rows::{Certifier, DisableCount, Principal, PrincipalKinds, is_disabled};
+use crate::identities::rows::{Certifier, DisableCount, Principal, is_disabled};
 use crate::ids::{Fingerprint, HomeId};
 use crate::tables::{encoded, meta_row, table};
 
@@ -66,11 +66,7 @@ impl OutsideAuthority {
         match principal.certifier {
             Certifier::Outside => true,
             Certifier::Region => false,
-            // Only an operator's request without a signing request leaves kinds and no certificate.
-            Certifier::Unrecorded if self.is_limited => {
-                principal.certificates.is_empty() && principal.kinds != PrincipalKinds::default()
-            }
-            Certifier::Unrecorded => true,
+            Certifier::Unrecorded => !self.is_limited || principal.has_signs_of_outside(),
         }
     }
 }

@@ -106,6 +106,12 @@ impl Principal {
     pub fn is_disabled(&self) -> bool {
         is_disabled(&self.disable_counts)
     }
+
+    /// Whether a row without a [`Certifier`] shows that it was created for outside authorities. Only an
+    /// operator's request without a signing request leaves kinds and no certificate.
+    pub(crate) fn has_signs_of_outside(&self) -> bool {
+        self.certificates.is_empty() && self.kinds != PrincipalKinds::default()
+    }
 }
 
 /// How often one Region disabled a principal, and how many of these times were lifted since. Both

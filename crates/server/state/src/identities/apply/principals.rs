@@ -17,7 +17,7 @@ use keyward_model::lineage::HistoryId;
 use keyward_model::{ErrorCode, KmsError, PrincipalArn, RegionVersion};
 
 use crate::identities::IdentitiesPart;
-use crate::identities::rows::{DisableCount, ForeignPrincipal, Principal};
+use crate::identities::rows::{Certifier, DisableCount, ForeignPrincipal, Principal};
 use crate::ids::HomeId;
 use crate::outcome::{DONE, Outcome};
 use crate::tx::Tx;
@@ -86,6 +86,12 @@ impl Tx<'_, IdentitiesPart> {
     /// Stores the principal, and adds it to this Region's feed: the list of changes that other
     /// Regions pull. Operators and backup identities are not added, because they are not replicated.
     pub(crate) fn publish_principal(&mut self, mut principal: Principal) {
+        // A certificate or a change in IAM removes the signs, and would lock the principal out.
+        if principal.certifier == Certifier::Unrecorded
+            && self.state.principal(&principal.arn).is_some_and(|it| it.has_signs_of_outside())
+        {
+            principal.certifier = Certifier::Outside.stored_at(self.state.version());
+        }
         if principal.is_disabled() {
             self.remove_sessions_of(self.state.region_id(), &principal.arn);
         }
