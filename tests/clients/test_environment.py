@@ -168,6 +168,7 @@ def test_an_empty_variable_is_an_empty_list_or_is_not_set(effective):
         ("KEYWARD_ROOT_PAHT", "root.key", "KEYWARD_ROOT_PATH"),
         ("KEYWARD_AWS_LISTN", "127.0.0.1:1", "KEYWARD_AWS_LISTEN"),
         ("KEYWARD_AUDIT_KEEP_DAY", "1", "KEYWARD_AUDIT_KEEP_DAYS"),
+        ("KEYWARD_AUDIT_FOLDER", "trail", "KEYWARD_AUDIT_DIRECTORY"),
         ("KEYWARD_AUDT_SYNC", "always", "KEYWARD_AUDIT_SYNC"),
         ("KEYWARD_TSL_AUTHORITY", "ca.pem", "KEYWARD_TLS_AUTHORITY"),
         ("KEYWARD_TIMER", "quick", "KEYWARD_TIMERS"),

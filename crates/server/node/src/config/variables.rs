@@ -223,7 +223,10 @@ impl Variable {
     /// `KEYWARD_NODE_NAME`, and those must not stop a start. `why` quotes the keys that exist.
     fn reject_or_ignore(&self, why: &str) -> Result<(), String> {
         let mut keys = why.split('`').skip(3).step_by(2);
-        if let Some(meant) = keys.find(|key| is_slip(&self.key, key)) {
+        // A node that ignored this one would begin a second trail, perhaps on a disk without room for it.
+        let is_meant =
+            |key: &&str| is_slip(&self.key, key) || (self.key == "folder" && *key == "directory");
+        if let Some(meant) = keys.find(is_meant) {
             return Err(did_you_mean(&name_of(self.section, meant)));
         }
         errln!("warning: {} is no setting, and is ignored: {why}", self.name);
