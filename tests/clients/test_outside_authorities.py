@@ -65,7 +65,7 @@ def test_the_choice_belongs_to_the_principal_and_not_to_its_name(sites, authorit
         site(f"user delete {name}")
 
     for _ in range(2):
-        site(f"principal create {arn} --kind user --outside")
+        assert site(f"principal create {arn} --kind user --outside")["Kinds"] == ["user"]
         site(f"principal renew {arn} --out {new_name()}")
         assert outcomes(sites, authority, arn) == ["", ""]
         delete()

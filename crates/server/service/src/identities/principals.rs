@@ -52,7 +52,9 @@ impl<E: NodeEnv> Identities<E> {
             None => Command::CreatePrincipal { arn: arn.clone(), kinds, certificate: None },
         };
         self.host.change(call.deadline, command).await?;
-        let principal = self.created_principal(&arn, call.deadline).await?;
+        let mut principal = self.created_principal(&arn, call.deadline).await?;
+        // The successor of a deleted user has its kinds only as attached policies.
+        Arc::make_mut(&mut principal).kinds = kinds;
         Ok((principal, issued.map(|issued| issued.certificate)))
     }
 
