@@ -136,9 +136,9 @@ def test_flags_override_variables_which_override_the_file(effective):
     assert effective("--listen", "127.0.0.1:3", file=None, **without)["node"]["listen"] == "127.0.0.1:3"
 
 
-def test_a_variable_replaces_an_older_name_and_another_provider(effective):
+def test_a_variable_replaces_a_setting_and_another_provider(effective):
     shown = effective(
-        file={**BASE, "audit": {"folder": "/old"}},
+        file={**BASE, "audit": {"directory": "/old"}},
         KEYWARD_AUDIT_DIRECTORY="/new",
         **variables({"root": {"provider": "pkcs11", **ROOTS["pkcs11"], "token_serial": "7", "timeout_seconds": 7}}),
     )
