@@ -216,7 +216,14 @@ def test_no_removal_locks_a_region_whose_rule_guards_shares(site):
     first(f"root remove 3 {files[3]}")
     first("approval require SubmitShare")
 
+    def approved(command):
+        result = first.run(command)
+        if request := re.search(r"approval approve (\w+)", result.stderr):
+            first(f"approval approve {request[1]} --cert kim.pem --key kim.key")
+            return first.run(command)
+        return result
+
     for command in [f"root remove 2 {files[2]}", "cluster remove 2", "cluster retire 2"]:
-        assert "nobody could unlock the Region" in first.fails(command)
+        assert "nobody could unlock the Region" in approved(command).stderr
     assert len(first("cluster status")["Nodes"]) == 3 and len(roots_of(first, 2)) == 2
-    assert first.run("cluster remove 3").returncode == 0
+    assert approved("cluster remove 3").returncode == 0

@@ -91,6 +91,7 @@ def test_finalizing_does_not_lock_a_region_whose_rule_guards_shares(site, binary
     run_with(binary, [node])
     for share in shares:
         node(f"root submit-share 1 {root}", stdin=share)
+    node.wait_for("shamir:", "healthy")
     node(f"root remove 1 {file['Root']}")
     node("approval require SubmitShare")
     assert "nobody could unlock the Region" in node.fails(FINALIZE)
