@@ -6,9 +6,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use keyward_model::{KeyId, KeyMaterialId, KeyState, PrincipalArn, Region};
+use keyward_state::codec::without_later_fields;
 use keyward_state::{
     DisableCount, ForeignPrincipal, HistoryId, Key, OutsideAuthority, ReplicationState, State,
 };
+use serde::Serialize;
+use serde::de::DeserializeOwned;
 
 use super::versions::link_differences;
 use crate::regions::Regions;
@@ -99,6 +102,20 @@ fn drop_zeros(counts: &mut BTreeMap<HistoryId, DisableCount>) {
     counts.retain(|_, count| *count != DisableCount::default());
 }
 
+/// Returns whether each two Regions have the same value, in the fields that their link carries.
+fn agree<R, T: PartialEq + Serialize + DeserializeOwned>(
+    states: &[(&Region, Arc<State>)],
+    values: &[(R, T)],
+) -> bool {
+    let all = || states.iter().zip(values).map(|((_, state), (_, value))| (state.version(), value));
+    all().all(|(version, one)| {
+        all().all(|(other_version, other)| {
+            let carried = |value| without_later_fields(version.min(other_version), value);
+            one == other || carried(one).is_some_and(|one| Some(one) == carried(other))
+        })
+    })
+}
+
 /// Returns the external authorities on which Regions disagree.
 fn authorities(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let known = |state: &State| -> Vec<OutsideAuthority> {
@@ -111,7 +128,7 @@ fn authorities(states: &[(&Region, Arc<State>)]) -> Vec<String> {
         all
     };
     let all: Vec<_> = states.iter().map(|(region, state)| (region, known(state))).collect();
-    let differ = all.iter().any(|(_, known)| *known != all[0].1);
+    let differ = !agree(states, &all);
     differ.then(|| format!("external authorities: {all:?}")).into_iter().collect()
 }
 
@@ -133,8 +150,9 @@ fn principals(states: &[(&Region, Arc<State>)]) -> Vec<String> {
     let all: Vec<_> = states.iter().map(|(region, state)| (region, known(state))).collect();
     let ids: BTreeSet<&PrincipalId> = all.iter().flat_map(|(_, known)| known.keys()).collect();
     let differs = |id: &&PrincipalId| {
-        let seen: Vec<_> = all.iter().map(|(region, known)| (region, known.get(*id))).collect();
-        let same = seen.iter().all(|(_, one)| *one == seen[0].1);
+        let seen: Vec<_> =
+            all.iter().map(|(region, known)| (region, known.get(*id).cloned())).collect();
+        let same = agree(states, &seen);
         let versions: Vec<_> = states.iter().map(|(_, state)| state.version()).collect();
         (!same).then(|| format!("principal {}, at Region versions {versions:?}: {seen:?}", id.0))
     };
