@@ -22,6 +22,8 @@ const COPY_AGE_MIN: Duration = Duration::from_secs(3);
 const SUPERVISOR_INTERVAL: Duration = Duration::from_millis(300);
 /// The key of the disk counter in a log (`crates/server/raft/src/disk.rs`).
 const COUNTER: &[u8] = b"counter";
+/// The key of the node's id in a log (`crates/server/raft/src/log_store.rs`).
+const IDENTITY: &[u8] = b"identity";
 
 /// A copy of a machine's data directories.
 #[derive(Clone)]
@@ -33,6 +35,12 @@ pub struct DiskCopy {
 }
 
 impl DiskCopy {
+    /// Returns whether a node has ever opened these directories. Until then, they belong to no node.
+    #[must_use]
+    pub fn is_claimed(&self) -> bool {
+        matches!(self.log.get(Table::LogMeta, IDENTITY), Ok(Some(_)))
+    }
+
     /// Returns the node, and copies of its log and its state.
     #[must_use]
     pub fn into_stores(self) -> (NodeId, MemStore, MemStore) {

@@ -135,6 +135,10 @@ pub(crate) async fn must_be_rejected(sim: &Arc<Simulation>, index: usize, corrup
 async fn foreign_disk(sim: &Arc<Simulation>, rng: &mut SimRng, index: usize) {
     let cluster = &sim.cluster;
     let foreign = cluster.copy_of(rng.pick(&cluster.others(index)));
+    // The disk of a machine that has yet to join is empty, and not foreign.
+    if !foreign.is_claimed() {
+        return;
+    }
     cluster.kill(index, crate::cluster::CrashKind::PowerCut);
     let own = cluster.copy_of(index);
     cluster.swap_disks(index, Some(&foreign), true);
