@@ -1,7 +1,7 @@
 //! Draws every chart of the console and of reports. Only the marks are SVG, which stretches. Labels are HTML,
 //! so they keep their size.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 /// The styles of figures.
 pub const STYLE: &str = include_str!("../assets/charts.css");
@@ -36,7 +36,7 @@ impl Colour {
 
     /// Returns a sample for a legend.
     #[must_use]
-    pub fn swatch(self) -> Markup {
+    pub fn swatch(self) -> Html {
         html! { span.swatch.(self.class()) aria-hidden="true" {} }
     }
 }
@@ -46,23 +46,23 @@ pub struct Figure<'a> {
     /// A description of the figure, for screen readers.
     pub title: &'a str,
     /// The items of the legend.
-    pub legend: Markup,
+    pub legend: Html,
     /// The labels of evenly spaced rules, from the bottom up.
     pub scale: Vec<String>,
     /// The width of the plot, in the units of its SVG.
     pub width: f64,
     /// The elements of the SVG.
-    pub marks: Markup,
+    pub marks: Html,
     /// What lies over the plot: the labels of the horizontal axis, and tooltips.
-    pub labels: Markup,
+    pub labels: Html,
     /// What follows the plot.
-    pub below: Markup,
+    pub below: Html,
 }
 
 impl Figure<'_> {
     /// Returns the figure as HTML.
     #[must_use]
-    pub fn draw(&self) -> Markup {
+    pub fn draw(&self) -> Html {
         html! {
             figure.chart {
                 ul.legend { (self.legend) }

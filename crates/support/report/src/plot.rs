@@ -2,7 +2,7 @@
 
 mod timeline;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::figure::{Colour, Figure, HEIGHT, course, round_step};
 
@@ -100,7 +100,7 @@ impl Axis {
         format!("left:{:.1}%", 100.0 * self.position(value) / WIDTH)
     }
 
-    fn labels(&self) -> Markup {
+    fn labels(&self) -> Html {
         // A narrow plot hides these. Each nine stays, since a reader cannot guess its place.
         let is_minor = |index| if self.scale == Scale::Nines { index == 0 } else { index % 2 == 1 };
         html! {

@@ -6,7 +6,7 @@ use http::StatusCode;
 use keyward_client::DetailedError;
 use keyward_model::Reason;
 use keyward_terminal::Failure;
-use maud::{Markup, Render, html};
+use maud::{Html, Output, ToHtml, html};
 
 use crate::html::{Link, Page, Section, Tone, prose, times};
 use crate::visit::Visit;
@@ -163,7 +163,7 @@ impl Problem {
         Page::new(Section::of_path(&visit.path), self.title).status(self.status).body(body)
     }
 
-    pub fn explanation(&self) -> Markup {
+    pub fn explanation(&self) -> Html {
         let Details { message, next, code, link, .. } = &*self.details;
         html! {
             p.message { (message) @if let Some(code) = code { " " span.muted { "(" (code) ")" } } }
@@ -174,19 +174,19 @@ impl Problem {
 }
 
 /// Shows the problem within a page, in place of what is missing.
-impl Render for Problem {
-    fn render(&self) -> Markup {
+impl ToHtml for Problem {
+    fn append_html_to(&self, output: &mut Output) {
         let tone = match self.status {
             _ if self.reason() == Reason::ApprovalPending => Tone::Warning,
             StatusCode::FORBIDDEN if self.code().is_none() => Tone::Neutral,
             _ => Tone::Bad,
         };
-        html! {
+        output.push(html! {
             div.notice.(tone.class()) role=[(tone != Tone::Neutral).then_some("alert")] {
                 p { strong { (self.title) } }
                 (self.explanation())
             }
-        }
+        });
     }
 }
 

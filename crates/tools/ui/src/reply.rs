@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use http::{HeaderValue, Response, StatusCode, header};
-use maud::Markup;
+use maud::Html;
 
 use crate::guard;
 use crate::html::{Link, Page, Tone, notice, verbatim};
@@ -12,7 +12,7 @@ pub(crate) type Outcome = Result<Reply, Problem>;
 
 pub(crate) enum Reply {
     Page(Box<Page>),
-    Redirect { to: Link, done: Option<Markup> },
+    Redirect { to: Link, done: Option<Html> },
     File { disposition: &'static str, content: String },
 }
 
@@ -23,7 +23,7 @@ impl Reply {
     }
 
     /// Like [`Self::done`], for a change that has succeeded only in part.
-    pub fn with_notice(to: Link, notice: Markup) -> Self {
+    pub fn with_notice(to: Link, notice: Html) -> Self {
         Self::Redirect { to, done: Some(notice) }
     }
 
@@ -44,7 +44,7 @@ pub(crate) fn with_type(kind: &'static str, body: Bytes) -> Response<Bytes> {
     response
 }
 
-pub(crate) fn html(status: StatusCode, document: Markup) -> Response<Bytes> {
+pub(crate) fn html(status: StatusCode, document: Html) -> Response<Bytes> {
     let mut response = with_type("text/html; charset=utf-8", document.into_string().into());
     *response.status_mut() = status;
     response

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use http::{HeaderMap, HeaderValue, header};
 use keyward_env::{Env, RealEnv};
-use maud::Markup;
+use maud::Html;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq;
 
@@ -36,7 +36,7 @@ pub(crate) struct Session {
     user: Option<u32>,
     ends: Duration,
     /// The result of the last change, for the page that follows it.
-    done: Mutex<Option<Markup>>,
+    done: Mutex<Option<Html>>,
 }
 
 #[derive(Default)]
@@ -122,13 +122,13 @@ impl Session {
         is_same(&self.token, token)
     }
 
-    pub fn remember(&self, done: Option<Markup>) {
+    pub fn remember(&self, done: Option<Html>) {
         if done.is_some() {
             *self.done.lock() = done;
         }
     }
 
-    pub fn take_done(&self) -> Option<Markup> {
+    pub fn take_done(&self) -> Option<Html> {
         self.done.lock().take()
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_env::{Env, RealEnv};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actor::Actor;
 use crate::html::Link;
@@ -97,7 +97,7 @@ impl Visit {
     }
 
     /// Returns a form that changes something.
-    pub fn form(&self, action: &Link, content: Markup) -> Markup {
+    pub fn form(&self, action: &Link, content: Html) -> Html {
         html! {
             form method="post" action=(action) {
                 input type="hidden" name=(TOKEN_FIELD) value=(self.session.token());

@@ -2,7 +2,7 @@
 
 pub(crate) use keyward_report::figure::Colour;
 use keyward_report::figure::{Figure, HEIGHT, course, round_step};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{dollars, number, table};
 
@@ -96,7 +96,7 @@ impl Series {
 
 impl Chart<'_> {
     /// Draws a bar for each slot, with the series on top of each other. The legend has their sums.
-    pub fn bars(&self) -> Markup {
+    pub fn bars(&self) -> Html {
         let total = |slot| self.series.iter().filter_map(|series| series.at(slot)).sum();
         let axis = self.unit.axis((0..self.slots.len()).map(total).fold(0.0, f64::max));
         let top = axis.last().copied().unwrap_or(1.0);
@@ -125,7 +125,7 @@ impl Chart<'_> {
     }
 
     /// Draws a line for each series, and the limit. A line has gaps where values are unknown.
-    pub fn lines(&self, limit: f64) -> Markup {
+    pub fn lines(&self, limit: f64) -> Html {
         let axis = self.unit.axis(self.series.iter().flat_map(Series::known).fold(limit, f64::max));
         let top = axis.last().copied().unwrap_or(1.0);
         let level = |value: f64| HEIGHT - value / top * HEIGHT;
@@ -157,7 +157,7 @@ impl Chart<'_> {
         series.at(slot).map_or_else(|| "unknown".to_owned(), |value| self.unit.text(value))
     }
 
-    fn frame(&self, axis: &[f64], legend: Markup, marks: Markup) -> Markup {
+    fn frame(&self, axis: &[f64], legend: Html, marks: Html) -> Html {
         let count = self.slots.len();
         let stride = count.div_ceil(TICKS_MAX).max(1);
         let labels = html! {
@@ -176,7 +176,7 @@ impl Chart<'_> {
             .draw()
     }
 
-    fn tooltip(&self, index: usize, slot: &Slot) -> Markup {
+    fn tooltip(&self, index: usize, slot: &Slot) -> Html {
         html! {
             div.tip {
                 strong { (slot.long) }
@@ -188,7 +188,7 @@ impl Chart<'_> {
     }
 
     /// Lists the slots that have a value above zero, the latest first.
-    fn table(&self) -> Markup {
+    fn table(&self) -> Html {
         let names: Vec<_> = self.series.iter().map(|series| format!(">{}", series.name)).collect();
         let columns: Vec<_> =
             ["Time"].into_iter().chain(names.iter().map(String::as_str)).collect();
@@ -203,7 +203,7 @@ impl Chart<'_> {
 }
 
 /// A horizontal bar that fills `share` of its track, from 0 to 1. The figure belongs beside it.
-pub(crate) fn bar(share: f64, colour: Colour) -> Markup {
+pub(crate) fn bar(share: f64, colour: Colour) -> Html {
     let percent = if share > 0.0 { (share * 100.0).clamp(1.0, 100.0) } else { 0.0 };
     html! {
         svg.gauge aria-hidden="true" {
@@ -213,7 +213,7 @@ pub(crate) fn bar(share: f64, colour: Colour) -> Markup {
 }
 
 /// Shows how much of a limit is used, as a bar and in percent.
-pub(crate) fn meter(used: f64, limit: f64) -> Markup {
+pub(crate) fn meter(used: f64, limit: f64) -> Html {
     let share = if limit > 0.0 { used / limit } else { 1.0 };
     let colour = match share {
         1.0.. => Colour::Bad,

@@ -1,6 +1,6 @@
 //! The frame of all pages, and the pages for a browser that has not signed in.
 
-use maud::{DOCTYPE, Markup, html};
+use maud::{DOCTYPE, Html, html};
 
 use super::{Link, Page, Section, short_name, verbatim};
 use crate::guard::is_own_path;
@@ -8,7 +8,7 @@ use crate::problem::Problem;
 use crate::routes::{SIGN_IN, SIGN_OUT};
 use crate::visit::Visit;
 
-fn frame(title: &str, body: Markup) -> Markup {
+fn frame(title: &str, body: Html) -> Html {
     html! {
         (DOCTYPE)
         html lang="en" {
@@ -25,7 +25,7 @@ fn frame(title: &str, body: Markup) -> Markup {
     }
 }
 
-fn brand(region: Option<&str>) -> Markup {
+fn brand(region: Option<&str>) -> Html {
     html! {
         a.brand href="/" {
             img src="/assets/icon.svg" alt="" width="30" height="30";
@@ -34,7 +34,7 @@ fn brand(region: Option<&str>) -> Markup {
     }
 }
 
-pub(crate) fn document(visit: &Visit, page: &Page) -> Markup {
+pub(crate) fn document(visit: &Visit, page: &Page) -> Html {
     let body = html! {
         a.skip href="#content" { "Skip to the content" }
         div.shell {
@@ -60,7 +60,7 @@ pub(crate) fn document(visit: &Visit, page: &Page) -> Markup {
     frame(&page.title, body)
 }
 
-fn sidebar(visit: &Visit, current: Section) -> Markup {
+fn sidebar(visit: &Visit, current: Section) -> Html {
     html! {
         header.sidebar {
             (brand(visit.region()))
@@ -80,7 +80,7 @@ fn sidebar(visit: &Visit, current: Section) -> Markup {
     }
 }
 
-fn heading(visit: &Visit, page: &Page) -> Markup {
+fn heading(visit: &Visit, page: &Page) -> Html {
     // If the page made no calls, show all credentials.
     let has_calls = visit.actors().any(|(actor, _)| actor.has_acted());
     let actors = visit.actors().filter(|(actor, _)| actor.has_acted() || !has_calls);
@@ -123,11 +123,11 @@ pub(crate) enum SignIn {
     SignedOut,
 }
 
-fn alone(title: &str, content: Markup) -> Markup {
+fn alone(title: &str, content: Html) -> Html {
     frame(title, html! { main.alone { (brand(None)) section.card { h1 { (title) } (content) } } })
 }
 
-pub(crate) fn sign_in(state: SignIn, target: &str) -> Markup {
+pub(crate) fn sign_in(state: SignIn, target: &str) -> Html {
     let (title, text) = match state {
         SignIn::Needed => ("Sign in", "Open the address that the console has printed."),
         SignIn::Used => ("This address no longer works", "An address works once, within an hour."),
@@ -156,6 +156,6 @@ pub(crate) fn sign_in(state: SignIn, target: &str) -> Markup {
 }
 
 /// The page for a request that did not reach any page. It tells nothing about the Region.
-pub(crate) fn refusal(problem: &Problem) -> Markup {
+pub(crate) fn refusal(problem: &Problem) -> Html {
     alone(problem.title(), problem.explanation())
 }

@@ -2,7 +2,7 @@
 
 use std::fmt::{self, Display};
 
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'_').remove(b'.').remove(b':');
@@ -68,9 +68,9 @@ impl Display for Link {
     }
 }
 
-impl Render for Link {
-    fn render(&self) -> Markup {
-        html! { (self.to_string()) }
+impl ToHtml for Link {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(maud::display(self));
     }
 }
 

@@ -1,7 +1,7 @@
 //! A page, before `layout.rs` puts it into the frame that all pages share.
 
 use http::StatusCode;
-use maud::{Markup, Render};
+use maud::{Html, ToHtml};
 
 use super::{Link, Shell};
 
@@ -62,11 +62,11 @@ pub(crate) struct Page {
     pub(super) title: String,
     pub status: StatusCode,
     pub(super) parents: Vec<(String, Link)>,
-    pub(super) badges: Markup,
-    pub(super) subtitle: Markup,
-    pub(super) actions: Markup,
-    pub(super) tabs: Markup,
-    pub(super) body: Markup,
+    pub(super) badges: Html,
+    pub(super) subtitle: Html,
+    pub(super) actions: Html,
+    pub(super) tabs: Html,
+    pub(super) body: Html,
     pub(super) commands: Vec<Shell>,
 }
 
@@ -77,11 +77,11 @@ impl Page {
             title: title.into(),
             status: StatusCode::OK,
             parents: Vec::new(),
-            badges: Markup::default(),
-            subtitle: Markup::default(),
-            actions: Markup::default(),
-            tabs: Markup::default(),
-            body: Markup::default(),
+            badges: Html::default(),
+            subtitle: Html::default(),
+            actions: Html::default(),
+            tabs: Html::default(),
+            body: Html::default(),
             commands: Vec::new(),
         }
     }
@@ -97,24 +97,24 @@ impl Page {
     }
 
     /// Sets what stands beside the title.
-    pub fn badges(self, badges: impl Render) -> Self {
-        Self { badges: badges.render(), ..self }
+    pub fn badges(self, badges: impl ToHtml) -> Self {
+        Self { badges: badges.to_html(), ..self }
     }
 
-    pub fn subtitle(self, subtitle: impl Render) -> Self {
-        Self { subtitle: subtitle.render(), ..self }
+    pub fn subtitle(self, subtitle: impl ToHtml) -> Self {
+        Self { subtitle: subtitle.to_html(), ..self }
     }
 
     /// Sets the buttons at the right of the title.
-    pub fn actions(self, actions: Markup) -> Self {
+    pub fn actions(self, actions: Html) -> Self {
         Self { actions, ..self }
     }
 
-    pub fn tabs(self, tabs: Markup) -> Self {
+    pub fn tabs(self, tabs: Html) -> Self {
         Self { tabs, ..self }
     }
 
-    pub fn body(self, body: Markup) -> Self {
+    pub fn body(self, body: Html) -> Self {
         Self { body, ..self }
     }
 

@@ -1,6 +1,6 @@
 //! The parts of pages. `assets/parts.css` has their styles.
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::Link;
 use crate::problem::Problem;
@@ -30,16 +30,16 @@ impl Tone {
     }
 }
 
-pub(crate) fn badge(tone: Tone, label: impl Render) -> Markup {
+pub(crate) fn badge(tone: Tone, label: impl ToHtml) -> Html {
     html! { span.badge.(tone.class()) { (label) } }
 }
 
-pub(crate) fn notice(tone: Tone, content: impl Render) -> Markup {
+pub(crate) fn notice(tone: Tone, content: impl ToHtml) -> Html {
     html! { div.notice.(tone.class()) { (content) } }
 }
 
 /// A box with a heading. `aside` is at the right of the heading.
-pub(crate) fn card(heading: &str, aside: impl Render, content: impl Render) -> Markup {
+pub(crate) fn card(heading: &str, aside: impl ToHtml, content: impl ToHtml) -> Html {
     html! {
         section.card {
             header { h2 { (heading) } div.aside { (aside) } }
@@ -49,28 +49,28 @@ pub(crate) fn card(heading: &str, aside: impl Render, content: impl Render) -> M
 }
 
 /// Shows the content, or why it is missing.
-pub(crate) fn or_why(content: Result<Markup, Problem>) -> Markup {
-    content.unwrap_or_else(|problem| problem.render())
+pub(crate) fn or_why(content: Result<Html, Problem>) -> Html {
+    content.unwrap_or_else(|problem| problem.to_html())
 }
 
 /// Says that there is nothing to show, and what would change that.
-pub(crate) fn empty(heading: &str, help: impl Render) -> Markup {
+pub(crate) fn empty(heading: &str, help: impl ToHtml) -> Html {
     html! { div.empty { p.heading { (heading) } div { (help) } } }
 }
 
 /// A large figure. Several belong into a `div.stats`.
-pub(crate) fn stat(label: &str, value: impl Render, detail: impl Render) -> Markup {
+pub(crate) fn stat(label: &str, value: impl ToHtml, detail: impl ToHtml) -> Html {
     html! { div.stat { div.label { (label) } div.value { (value) } div.detail { (detail) } } }
 }
 
 /// Names and their values.
-pub(crate) fn facts<'a>(rows: impl IntoIterator<Item = (&'a str, Markup)>) -> Markup {
+pub(crate) fn facts<'a>(rows: impl IntoIterator<Item = (&'a str, Html)>) -> Html {
     html! { dl.facts { @for (name, value) in rows { dt { (name) } dd { (value) } } } }
 }
 
 /// A table. A column whose name begins with `>` has numbers, and is aligned to the right. On a narrow
 /// screen, each row becomes a block.
-pub(crate) fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<Markup>>) -> Markup {
+pub(crate) fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<Html>>) -> Html {
     let columns: Vec<_> =
         columns.iter().map(|name| (name.trim_start_matches('>'), name.starts_with('>'))).collect();
     html! {
@@ -90,7 +90,7 @@ pub(crate) fn table(columns: &[&str], rows: impl IntoIterator<Item = Vec<Markup>
 }
 
 /// Links to the first and the next page of a list.
-pub(crate) fn pager(visit: &Visit, next: Option<&str>) -> Markup {
+pub(crate) fn pager(visit: &Visit, next: Option<&str>) -> Html {
     let is_later = visit.param(AFTER).is_some();
     html! {
         @if is_later || next.is_some() {
@@ -109,7 +109,7 @@ pub(crate) fn choices<'a>(
     class: &'static str,
     label: &str,
     links: impl IntoIterator<Item = (&'a str, Link, bool)>,
-) -> Markup {
+) -> Html {
     html! {
         nav.(class) aria-label=(label) {
             @for (name, link, is_current) in links {
@@ -120,7 +120,7 @@ pub(crate) fn choices<'a>(
 }
 
 /// A text field with its label.
-pub(crate) fn input(label: &str, name: &str, value: Option<&str>, example: &str) -> Markup {
+pub(crate) fn input(label: &str, name: &str, value: Option<&str>, example: &str) -> Html {
     html! {
         label.field {
             span { (label) }
@@ -136,7 +136,7 @@ pub(crate) fn select(
     name: &str,
     chosen: Option<&str>,
     options: &[(&str, &str)],
-) -> Markup {
+) -> Html {
     html! {
         label.field {
             span { (label) }
@@ -150,7 +150,7 @@ pub(crate) fn select(
 }
 
 /// The form that filters a list. Its fields become the parameters of the address.
-pub(crate) fn filters(list: &Link, fields: Markup) -> Markup {
+pub(crate) fn filters(list: &Link, fields: Html) -> Html {
     html! {
         form.filters method="get" action=(list) role="search" {
             (fields)
@@ -170,7 +170,7 @@ pub(crate) enum Follow {
 }
 
 /// A part of a page that the script replaces. Without the script, the content needs its own link.
-pub(crate) fn live(id: &'static str, follow: &Follow, content: impl Render) -> Markup {
+pub(crate) fn live(id: &'static str, follow: &Follow, content: impl ToHtml) -> Html {
     let (link, delay) = match follow {
         Follow::Nothing => (None, None),
         Follow::Refresh(link, delay) => (Some(link), Some(*delay)),
@@ -180,7 +180,7 @@ pub(crate) fn live(id: &'static str, follow: &Follow, content: impl Render) -> M
 }
 
 /// Shows that work goes on. `done` is between 0 and 1.
-pub(crate) fn progress(done: Option<f64>, text: impl Render) -> Markup {
+pub(crate) fn progress(done: Option<f64>, text: impl ToHtml) -> Html {
     html! {
         div.progress role="status" {
             progress max="1" value=[done.map(|done| format!("{done:.3}"))] aria-label="Progress" {}

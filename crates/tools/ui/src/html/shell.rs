@@ -3,7 +3,7 @@
 use std::fmt::Display;
 
 use keyward_terminal::shell_word;
-use maud::{Markup, Render, html};
+use maud::{Output, ToHtml, html};
 
 use super::is_invisible;
 
@@ -63,14 +63,14 @@ impl Shell {
     }
 }
 
-impl Render for Shell {
-    fn render(&self) -> Markup {
-        html! {
+impl ToHtml for Shell {
+    fn append_html_to(&self, output: &mut Output) {
+        output.push(html! {
             div.command {
                 code { (self.line()) }
                 button.quiet.small type="button" data-copy aria-label="Copy the command" { "Copy" }
             }
-        }
+        });
     }
 }
 

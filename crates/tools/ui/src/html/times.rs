@@ -1,6 +1,6 @@
 //! Times. All are in UTC, as in the commands and the audit trail, and in milliseconds since 1970.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
 
@@ -43,12 +43,12 @@ pub(crate) fn period(ms: i64) -> String {
     super::plural(count.unsigned_abs(), unit)
 }
 
-pub(crate) fn exact(ms: i64) -> Markup {
+pub(crate) fn exact(ms: i64) -> Html {
     html! { time datetime=(rfc3339(ms)) { (text(ms)) } }
 }
 
 /// Shows `3 days ago` or `in 3 days`. The exact time is the tooltip.
-pub(crate) fn relative(ms: i64, now: i64) -> Markup {
+pub(crate) fn relative(ms: i64, now: i64) -> Html {
     html! {
         time datetime=(rfc3339(ms)) title=(text(ms)) {
             @match now.saturating_sub(ms) {
@@ -61,7 +61,7 @@ pub(crate) fn relative(ms: i64, now: i64) -> Markup {
 }
 
 /// Shows the hour in which a call was made. Usage is not recorded more exactly.
-pub(crate) fn hour(start: i64, now: i64) -> Markup {
+pub(crate) fn hour(start: i64, now: i64) -> Html {
     let title = format!("In the hour from {}", text(start));
     html! {
         time datetime=(rfc3339(start)) title=(title) {

@@ -1,6 +1,6 @@
 //! Single values: numbers, names, and texts that users control.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::Link;
@@ -41,7 +41,7 @@ pub(crate) fn is_invisible(c: char) -> bool {
 }
 
 /// Shows a text that a user controls. Invisible characters, and line breaks, appear as their codes.
-pub(crate) fn verbatim(value: &str) -> Markup {
+pub(crate) fn verbatim(value: &str) -> Html {
     html! {
         bdi.verbatim {
             @for part in value.split_inclusive(is_invisible) {
@@ -58,7 +58,7 @@ pub(crate) fn verbatim(value: &str) -> Markup {
 }
 
 /// Shows a message. Its parts between backticks are commands.
-pub(crate) fn prose(message: &str) -> Markup {
+pub(crate) fn prose(message: &str) -> Html {
     html! {
         @for (index, part) in message.split('`').enumerate() {
             @if index % 2 == 1 { code { (verbatim(part)) } } @else { (verbatim(part)) }
@@ -77,7 +77,7 @@ pub(crate) fn account_of(arn: &str) -> Option<&str> {
 }
 
 /// Links to a principal by its short name. The account is shown unless it is `usual_account`.
-pub(crate) fn principal(arn: &str, usual_account: Option<&str>) -> Markup {
+pub(crate) fn principal(arn: &str, usual_account: Option<&str>) -> Html {
     let name = short_name(arn);
     let account = account_of(arn).filter(|account| name != arn && Some(*account) != usual_account);
     html! {
@@ -93,7 +93,7 @@ pub(crate) fn principal(arn: &str, usual_account: Option<&str>) -> Markup {
 }
 
 /// Links to a key, given by its id or ARN. Shows the alias, or else the beginning of the id.
-pub(crate) fn key_name(key: &str, alias: Option<&str>) -> Markup {
+pub(crate) fn key_name(key: &str, alias: Option<&str>) -> Html {
     let id = key.rsplit_once(":key/").map_or(key, |(_, id)| id);
     html! {
         a.name href=(Link::key(key)) title=(key) {

@@ -10,7 +10,7 @@ mod review;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::{OpenRequest, TwoPersonRule};
 use keyward_commands::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 pub(crate) use request::{decide, show};
 
 use crate::actor::Actor;
@@ -67,7 +67,7 @@ impl Approval {
         self.parameter("pendingWindowInDays").filter(|_| is_own)
     }
 
-    fn badge(&self) -> Markup {
+    fn badge(&self) -> Html {
         match self.open.status.as_str() {
             "Pending" => badge(Tone::Warning, "Waiting"),
             "Approved" => badge(Tone::Good, "Approved"),
@@ -76,18 +76,18 @@ impl Approval {
         }
     }
 
-    fn expiry(&self, visit: &Visit) -> Markup {
+    fn expiry(&self, visit: &Visit) -> Html {
         let time = times::parse(self.open.expiration.as_deref());
         time.map(|time| times::relative(time, visit.now())).unwrap_or_default()
     }
 
-    fn subject(&self) -> Markup {
+    fn subject(&self) -> Option<Html> {
         let alias = self.parameter("keyId").filter(|name| name.starts_with("alias/"));
         let other = SUBJECTS.iter().find_map(|name| self.parameter(name));
         // A request to move an alias is about the alias, and not about its new key.
         match self.parameter("keyArn").filter(|_| self.parameter("aliasName").is_none()) {
-            Some(key) => key_name(key, alias.or(self.alias.as_deref())),
-            None => other.map(|it| verbatim(&format!("{it:.160}"))).unwrap_or_default(),
+            Some(key) => Some(key_name(key, alias.or(self.alias.as_deref()))),
+            None => other.map(|it| verbatim(&format!("{it:.160}"))),
         }
     }
 }
@@ -100,7 +100,7 @@ struct Listing {
 }
 
 /// If the user has asked to delete this key: returns the waiting period, and the request's state.
-pub(crate) async fn asked_deletion(visit: &Visit, key_arn: &str) -> Option<(String, Markup)> {
+pub(crate) async fn asked_deletion(visit: &Visit, key_arn: &str) -> Option<(String, Html)> {
     let user = visit.user().ok()?;
     let all = fetch(user, None, CALLS_PER_PAGE).await.ok()?.approvals;
     let of_key = all.iter().filter(|one| one.parameter("keyArn") == Some(key_arn));
@@ -139,11 +139,11 @@ async fn name_keys(visit: &Visit, approvals: &mut [Approval]) {
     }
 }
 
-fn person(visit: &Visit, arn: &str) -> Markup {
+fn person(visit: &Visit, arn: &str) -> Html {
     principal(arn, visit.actors().find_map(|(actor, _)| account_of(actor.arn())))
 }
 
-fn people(visit: &Visit, arns: &[String]) -> Markup {
+fn people(visit: &Visit, arns: &[String]) -> Html {
     html! {
         @for (index, arn) in arns.iter().enumerate() {
             @if index > 0 { ", " }
@@ -152,7 +152,7 @@ fn people(visit: &Visit, arns: &[String]) -> Markup {
     }
 }
 
-fn waiting<'a>(visit: &Visit, approvals: impl Iterator<Item = &'a Approval>) -> Markup {
+fn waiting<'a>(visit: &Visit, approvals: impl Iterator<Item = &'a Approval>) -> Html {
     let row = |one: &Approval| {
         let mut cells = leading_cells(visit, one);
         cells.push(one.expiry(visit));
@@ -161,17 +161,17 @@ fn waiting<'a>(visit: &Visit, approvals: impl Iterator<Item = &'a Approval>) -> 
     table(&["Request", "For", "Asked by", "Expires"], approvals.map(row))
 }
 
-fn leading_cells(visit: &Visit, one: &Approval) -> Vec<Markup> {
+fn leading_cells(visit: &Visit, one: &Approval) -> Vec<Html> {
     // With the list's position, the request's page need not search from the start.
     let link = one.link().optional(AFTER, visit.param(AFTER));
     vec![
         html! { a.name.operation href=(link) { (verbatim(&one.open.operation)) } },
-        one.subject(),
+        one.subject().unwrap_or_default(),
         person(visit, one.open.requester.as_str()),
     ]
 }
 
-fn nothing_waits(actor: &Actor) -> Markup {
+fn nothing_waits(actor: &Actor) -> Html {
     let help = match actor.profile.is_operator {
         Some(true) => "A call that needs a second person appears here.",
         _ => "You see your own requests, and those that you may decide.",
@@ -180,7 +180,7 @@ fn nothing_waits(actor: &Actor) -> Markup {
 }
 
 /// Shows the requests that expire first.
-pub(crate) async fn open_requests(visit: &Visit) -> Result<Markup, Problem> {
+pub(crate) async fn open_requests(visit: &Visit) -> Result<Html, Problem> {
     let actor = visit.analyst()?;
     let mut found = fetch(actor, None, CALLS_FOR_OVERVIEW).await?;
     name_keys(visit, &mut found.approvals).await;
@@ -245,7 +245,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
     Ok(page.body(body).into())
 }
 
-fn rule(visit: &Visit, rule: &TwoPersonRule) -> Markup {
+fn rule(visit: &Visit, rule: &TwoPersonRule) -> Html {
     let operations = html! {
         div.line { @for name in &rule.operations { (badge(Tone::Neutral, verbatim(name))) } }
         p.muted.small { "Also the calls with which an operator could become a second person, such as creating a principal." }

@@ -24,7 +24,7 @@ use std::time::Duration;
 pub(crate) use account::export;
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_proto::v1;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 pub(crate) use record::indented;
 pub(crate) use verification::{verification, verify};
 
@@ -104,7 +104,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
         (verification::summary(visit, &state))
         div.audit-filters { (criteria::form(visit)) }
         @if let Ok(criteria) = &criteria { (remarks(visit, criteria)) }
-        (found.unwrap_or_else(|problem| problem.render()))
+        (found.unwrap_or_else(|problem| problem.to_html()))
     };
     let lookup = html! { a.button href="/audit/requests" { "Look up a request id" } };
     Ok(page.actions(lookup).body(body).into())
@@ -127,7 +127,7 @@ fn without_operator(page: Page, problem: &Problem) -> Page {
 }
 
 /// Says how the filters were understood, and what the list leaves out.
-fn remarks(visit: &Visit, criteria: &Criteria) -> Markup {
+fn remarks(visit: &Visit, criteria: &Criteria) -> Html {
     let first = first_page(visit);
     html! {
         p.muted.small #remarks {
@@ -150,7 +150,7 @@ async fn records(
     criteria: &Criteria,
     heads: &Arc<RegionHeads>,
     budget: &mut Budget,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let notebook = &visit.console.audit.notebook;
     let start = Cursor::parse(visit.param(AFTER))?;
     let from = Cursor::parse(visit.param(FROM).or(visit.param(AFTER)))?;
@@ -218,7 +218,7 @@ async fn records(
     Ok(live("records", &further.map_or(Follow::Nothing, Follow::MoreRows), content))
 }
 
-fn nothing(visit: &Visit, criteria: &Criteria, has_gaps: bool) -> Markup {
+fn nothing(visit: &Visit, criteria: &Criteria, has_gaps: bool) -> Html {
     let heading = match (visit.param(AFTER), has_gaps) {
         (Some(_), _) => "No older records match",
         (None, true) => "No records match among those that could be searched",

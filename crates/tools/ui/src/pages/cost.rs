@@ -3,7 +3,7 @@
 mod ranking;
 pub(crate) mod usage;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::overview::part::{self, Part};
 use crate::html::charts::Unit;
@@ -33,7 +33,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     Ok(page.actions(actions).body(html! { (total) (list) }).into())
 }
 
-async fn over_time(visit: &Visit, period: Period) -> Result<(Markup, Follow), Problem> {
+async fn over_time(visit: &Visit, period: Period) -> Result<(Html, Follow), Problem> {
     let usage = Usage::load(visit.analyst()?, period, visit.now(), None).await?;
     let (report, total) = (&usage.report, &usage.report.total);
     let caches = [

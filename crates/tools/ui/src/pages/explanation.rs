@@ -12,7 +12,7 @@ use keyward_commands::Request;
 use keyward_env::{Env, RealEnv};
 use keyward_model::ground::Part;
 use keyward_model::stored_texts;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use self::findings::{Finding, decisive, recorded, simulated};
 use self::policies::Decision;
@@ -174,7 +174,7 @@ fn unapproved(call: &ExplainedCall) -> Option<Unapproved<'_>> {
     })
 }
 
-fn two_person_rule(state: Unapproved<'_>) -> Markup {
+fn two_person_rule(state: Unapproved<'_>) -> Html {
     let content = html! {
         strong { "The two-person rule stopped this call. " }
         @match state {
@@ -201,7 +201,7 @@ fn deciding_resource<'a>(
 }
 
 /// Shows findings, and the change that would alter the result.
-pub(crate) fn reasons(findings: &[Finding<'_>], remedy: &str) -> Markup {
+pub(crate) fn reasons(findings: &[Finding<'_>], remedy: &str) -> Html {
     // A remedy that names a statement has the text of its Sid, in which a backtick is no markup.
     let has_backtick =
         findings.iter().any(|it| it.text.contains('`') && !it.ground.label.is_empty());
@@ -223,7 +223,7 @@ pub(crate) async fn aliases<'a>(visit: &Visit, arns: impl IntoIterator<Item = &'
     aliases_of(visit, keys.collect()).await
 }
 
-pub(crate) fn resource(arn: &str, aliases: &Aliases) -> Markup {
+pub(crate) fn resource(arn: &str, aliases: &Aliases) -> Html {
     match arn.split(':').nth(2).zip(short_name(arn).split('/').next()) {
         Some(("kms", "key")) => key_name(arn, aliases.get(arn).map(String::as_str)),
         Some(("iam", "user" | "role")) => principal(arn, account_of(arn)),
@@ -235,7 +235,7 @@ fn same_call_now(
     question: &Question<'_>,
     now: &Result<Simulated, Problem>,
     call: &ExplainedCall,
-) -> Markup {
+) -> Html {
     let verdict = now.as_ref().map_err(Problem::clone).map(|now| {
         let (is_allowed, findings) = (now.allowed, simulated(now));
         let was_denied = call.outcome == "AccessDeniedException";
@@ -270,7 +270,7 @@ fn details(
     call: &ExplainedCall,
     aliases: &Aliases,
     own_account: Option<&str>,
-) -> Markup {
+) -> Html {
     let resources = Some(call.resources.as_slice()).filter(|all| !all.is_empty());
     let context =
         call.simulation.iter().flatten().map(|it| &it.context).find(|all| !all.is_empty());

@@ -8,7 +8,7 @@ mod reach;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::FoundIdentity;
 use keyward_commands::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use self::iam::Reader;
 pub(crate) use self::identity::show;
@@ -54,7 +54,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
     Ok(page.body(html! { (filters(&Link::to("/identities"), fields)) (rows) }).into())
 }
 
-async fn rows(visit: &Visit) -> Result<Markup, Problem> {
+async fn rows(visit: &Visit) -> Result<Html, Problem> {
     let wanted = visit.param(WANTED).and_then(|wanted| wanted.parse().ok());
     let wanted = wanted.unwrap_or(ROWS).clamp(1, ROWS);
     let request = Request::new(calls::SearchIdentities)
@@ -115,7 +115,7 @@ fn kind_of(row: &FoundIdentity) -> &str {
     }
 }
 
-fn state(row: &FoundIdentity) -> Markup {
+fn state(row: &FoundIdentity) -> Html {
     match row.enabled {
         Some(true) => badge(Tone::Good, "Enabled"),
         Some(false) => badge(Tone::Warning, "Disabled"),
@@ -125,7 +125,7 @@ fn state(row: &FoundIdentity) -> Markup {
     }
 }
 
-fn expiry(visit: &Visit, time: Option<&str>) -> Markup {
+fn expiry(visit: &Visit, time: Option<&str>) -> Html {
     match times::parse(time) {
         Some(time) if time - visit.now() < EXPIRES_SOON => {
             badge(Tone::Warning, times::relative(time, visit.now()))

@@ -15,7 +15,7 @@ use keyward_api::responses::FoundKey;
 use keyward_api::{Operation, check_state};
 use keyward_commands::Request;
 use keyward_model::KeyState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actor::{Actor, May, Permissions};
 use crate::html::{Link, Page, Section, Tone, account_of, badge, choices};
@@ -185,7 +185,7 @@ impl Key {
             .subtitle(html! { div.mono { (self.arn) } })
     }
 
-    fn badges(&self, visit: &Visit) -> Markup {
+    fn badges(&self, visit: &Visit) -> Html {
         html! {
             @if let Some(state) = self.row.key_state.as_deref() { (state_badge(state)) }
             @if let Some(date) = times::parse(self.row.deletion_date.as_deref()) {
@@ -205,7 +205,7 @@ pub(crate) fn reference<'a>(visit: &Visit, row: &'a FoundKey) -> &'a str {
 }
 
 /// Shows the beginning of the description of a key of `SearchKeys`.
-pub(crate) fn description(row: &FoundKey) -> Markup {
+pub(crate) fn description(row: &FoundKey) -> Html {
     let whole = row.description.as_deref().unwrap_or_default();
     match whole.char_indices().nth(DESCRIPTION_CHARS_SHOWN) {
         Some((end, _)) => html! { (verbatim(&whole[..end])) "…" },
@@ -225,13 +225,13 @@ pub(crate) fn state_label(state: &str) -> (Tone, &str) {
     }
 }
 
-pub(crate) fn state_badge(state: &str) -> Markup {
+pub(crate) fn state_badge(state: &str) -> Html {
     let (tone, label) = state_label(state);
     badge(tone, label)
 }
 
 /// Shows a tag, or a pair of an encryption context.
-pub(crate) fn pair(name: &str, value: &str) -> Markup {
+pub(crate) fn pair(name: &str, value: &str) -> Html {
     html! { span.pair { (verbatim(name)) @if !value.is_empty() { "=" wbr; (verbatim(value)) } } }
 }
 
@@ -241,7 +241,7 @@ pub(crate) fn is_hidden(row: &FoundKey, permission: &str) -> bool {
 }
 
 /// Shows the last use of a key of `SearchKeys`.
-pub(crate) fn last_use(visit: &Visit, row: &FoundKey) -> Markup {
+pub(crate) fn last_use(visit: &Visit, row: &FoundKey) -> Html {
     html! {
         @match times::parse(row.last_used.as_deref()) {
             Some(last) => {
@@ -259,7 +259,7 @@ pub(crate) fn last_use(visit: &Visit, row: &FoundKey) -> Markup {
 }
 
 /// Shows what the Region does not know.
-pub(crate) fn gaps<'a>(gaps: impl IntoIterator<Item = &'a str>) -> Markup {
+pub(crate) fn gaps<'a>(gaps: impl IntoIterator<Item = &'a str>) -> Html {
     let gaps: Vec<_> = gaps.into_iter().collect();
     let content = html! {
         p { strong { "The Region may not know of every use" } }

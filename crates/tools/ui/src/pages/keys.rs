@@ -7,7 +7,7 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::FoundKey;
 use keyward_commands::Request;
 use keyward_model::KeyState;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::key::{description, gaps, last_use, pair, reference, state_badge, state_label};
 use crate::actor::May;
@@ -121,7 +121,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
     Ok(page.actions(actions).body(body).command(search.command()).into())
 }
 
-fn form(visit: &Visit) -> Markup {
+fn form(visit: &Visit) -> Html {
     let any = [("", "Any")].into_iter();
     let states = KeyState::ALL.map(|state| (state.name(), state_label(state.name()).1));
     let states: Vec<_> = any.clone().chain(states).collect();
@@ -135,7 +135,7 @@ fn form(visit: &Visit) -> Markup {
     filters(&Link::to("/keys"), fields)
 }
 
-async fn results(visit: &Visit, search: &Search<'_>) -> Result<Markup, Problem> {
+async fn results(visit: &Visit, search: &Search<'_>) -> Result<Html, Problem> {
     const ACTION: &str = "keyward:SearchKeys";
     let analyst = visit.analyst()?;
     if analyst.profile.is_operator != Some(true)
@@ -173,7 +173,7 @@ async fn results(visit: &Visit, search: &Search<'_>) -> Result<Markup, Problem> 
     Ok(live("keys", &more.map_or(Follow::Nothing, Follow::MoreRows), content))
 }
 
-fn nothing(has_filter: bool, is_later: bool) -> Markup {
+fn nothing(has_filter: bool, is_later: bool) -> Html {
     match (is_later, has_filter) {
         (true, _) => empty("No further keys", "The previous page had the last ones."),
         (_, true) => {
@@ -185,7 +185,7 @@ fn nothing(has_filter: bool, is_later: bool) -> Markup {
     }
 }
 
-fn row(visit: &Visit, key: &FoundKey) -> Vec<Markup> {
+fn row(visit: &Visit, key: &FoundKey) -> Vec<Html> {
     let aliases = key.aliases();
     let account = account_of(&key.key_arn);
     let usual = visit.actors().next().and_then(|(actor, _)| account_of(actor.arn()));

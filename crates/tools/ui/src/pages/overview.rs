@@ -7,7 +7,7 @@ mod region;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::approvals;
 use super::cost::usage::{self, PERIOD, Period, Usage};
@@ -58,7 +58,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     Ok(page.command(period.command(visit.now(), "hour")).into())
 }
 
-fn question() -> Markup {
+fn question() -> Html {
     html! {
         form.question method="get" action="/keys" role="search" {
             label for="question" {
@@ -72,7 +72,7 @@ fn question() -> Markup {
     }
 }
 
-async fn recent_calls(visit: &Visit, period: Period) -> Result<(Markup, Follow), Problem> {
+async fn recent_calls(visit: &Visit, period: Period) -> Result<(Html, Follow), Problem> {
     let (analyst, now) = (visit.analyst()?, visit.now());
     usage::check_permission(analyst).await?;
     let usage = Usage::load(analyst, period, now, None).await?;
@@ -94,7 +94,7 @@ async fn recent_calls(visit: &Visit, period: Period) -> Result<(Markup, Follow),
     Ok((content, Follow::Nothing))
 }
 
-async fn open_approvals(visit: &Visit) -> Result<(Markup, Follow), Problem> {
+async fn open_approvals(visit: &Visit) -> Result<(Html, Follow), Problem> {
     let all = html! { a href="/approvals" { "All approvals" } };
     Ok((card("Open approvals", all, approvals::open_requests(visit).await?), Follow::Nothing))
 }

@@ -4,7 +4,7 @@ mod budgets;
 mod limits;
 mod samples;
 
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::cost::usage::{self, Period, Usage};
 use super::overview::part::{self, PART, Part};
@@ -57,7 +57,7 @@ async fn throttled_calls(
     visit: &Visit,
     period: Period,
     again: Link,
-) -> Result<(Markup, Follow), Problem> {
+) -> Result<(Html, Follow), Problem> {
     let analyst = visit.analyst()?;
     usage::check_permission(analyst).await?;
     let usage = Usage::load(analyst, period, visit.now(), None).await?;

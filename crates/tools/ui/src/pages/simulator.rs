@@ -6,7 +6,7 @@ use keyward_api::Operation;
 use keyward_api::actions::ACTIONS;
 use keyward_api::responses::Simulated;
 use keyward_model::Reason;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use self::question::{Question, read_context};
 use super::explanation::findings::{decisive, simulated};
@@ -25,7 +25,7 @@ pub(crate) async fn show(visit: &Visit) -> Outcome {
     let page = Page::new(Section::Simulator, "Simulator")
         .subtitle("May this principal do that? The real policies decide, and nothing is called.");
     let example = Shell::new("policy simulate").arg("PRINCIPAL").arg("ACTION");
-    let layout = |result: Markup| html! { div.simulator { (form(visit)) div.stack { (result) } } };
+    let layout = |result: Html| html! { div.simulator { (form(visit)) div.stack { (result) } } };
     let Some((principal, action)) = visit.param("principal").zip(visit.param("action")) else {
         let help =
             "Name a principal and an action. You get the verdict, and the statement that decides.";
@@ -81,7 +81,7 @@ fn in_words_of_form(problem: Problem) -> Problem {
     }
 }
 
-fn verdict(answer: &Simulated, aliases: &Aliases, own: &str) -> Markup {
+fn verdict(answer: &Simulated, aliases: &Aliases, own: &str) -> Html {
     let is_allowed = answer.allowed;
     let tone = if is_allowed { Tone::Good } else { Tone::Bad };
     html! {
@@ -98,7 +98,7 @@ fn verdict(answer: &Simulated, aliases: &Aliases, own: &str) -> Markup {
     }
 }
 
-fn form(visit: &Visit) -> Markup {
+fn form(visit: &Visit) -> Html {
     let of_kms = Operation::ALL.iter().flat_map(|operation| operation.actions());
     let required = |label: &str, name: &str, example: &str, list: Option<&str>| {
         html! {

@@ -1,6 +1,6 @@
 //! The parameters of a request. An approver must see exactly what the call will do.
 
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::de::IgnoredAny;
 
 use super::Approval;
@@ -8,7 +8,7 @@ use crate::html::{Link, verbatim};
 use crate::pages::audit::indented;
 use crate::pages::key::listing::listing;
 
-pub(super) fn parameters(approval: &Approval) -> Markup {
+pub(super) fn parameters(approval: &Approval) -> Html {
     let all = &approval.open.parameters;
     html! {
         dl.parameters {
@@ -21,7 +21,7 @@ pub(super) fn parameters(approval: &Approval) -> Markup {
     }
 }
 
-fn value_of(name: &str, value: &str) -> Markup {
+fn value_of(name: &str, value: &str) -> Html {
     let name = name.to_lowercase();
     let is_policy = (name.ends_with("policy") || name.ends_with("document"))
         && value.trim_start().starts_with('{')

@@ -4,7 +4,7 @@ use http::StatusCode;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::TwoPersonRule;
 use keyward_commands::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::deciders::{Decider, deciders};
 use super::parameters::parameters;
@@ -149,10 +149,9 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
             }
         }
     };
-    let subject = approval.subject();
     let subtitle = html! {
         "Asked by " (person(visit, approval.open.requester.as_str()))
-        @if !subject.0.is_empty() { " for " (subject) }
+        @if let Some(subject) = approval.subject() { " for " (subject) }
     };
     let mut page = Page::new(Section::Approvals, operation)
         .parent("Approvals", Link::to("/approvals"))
@@ -169,7 +168,7 @@ async fn page(visit: &Visit, case: &Case<'_>, problem: Option<&Problem>) -> Page
     }
 }
 
-fn origin(visit: &Visit, approval: &Approval) -> Markup {
+fn origin(visit: &Visit, approval: &Approval) -> Html {
     let requester = approval.open.requester.as_str();
     let others = approval.open.holders.iter().flatten().filter(|one| *one != requester);
     let others: Vec<_> = others.cloned().collect();
@@ -186,7 +185,7 @@ fn origin(visit: &Visit, approval: &Approval) -> Markup {
     facts(rows)
 }
 
-fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
+fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Html {
     let by = person(visit, approval.open.decided_by.as_deref().unwrap_or_default());
     let may_approve = deciders.iter().any(|one| one.may(true));
     let approves = approval.is_pending() && may_approve;
@@ -257,7 +256,7 @@ fn decision(visit: &Visit, Case { approval, deciders }: &Case<'_>) -> Markup {
 
 /// Shows the field for the hash of the holder's key. It is never prefilled from the request,
 /// because the hash must come from an independent source.
-fn holder_key(visit: &Visit) -> Markup {
+fn holder_key(visit: &Visit) -> Html {
     html! {
         label.field {
             span { "The holder's key (optional)" }

@@ -3,7 +3,7 @@
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::request_review::{Change, PolicyReview};
 use keyward_commands::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Approval;
 use crate::html::{Tone, card, notice, or_why, principal, prose, table, verbatim};
@@ -15,10 +15,10 @@ use crate::visit::Visit;
 /// The operations after which a key's ciphertexts cannot be decrypted.
 const DELETIONS: [&str; 2] = ["ScheduleKeyDeletion", "DeleteImportedKeyMaterial"];
 
-pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
+pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Html {
     let operation = approval.open.operation.as_str();
     match (approval.parameter("keyArn"), approval.parameter("policy")) {
-        _ if approval.open.void_because.is_some() => Markup::default(),
+        _ if approval.open.void_because.is_some() => Html::default(),
         (Some(key), Some(policy)) if operation == "PutKeyPolicy" => {
             let present = approval.open.present_policy.as_deref();
             let (changes, effects) =
@@ -32,11 +32,11 @@ pub(super) async fn consequences(visit: &Visit, approval: &Approval) -> Markup {
         (Some(key), _) if DELETIONS.contains(&operation) => {
             card("Who used the key lately", "", or_why(recent_users(visit, key).await))
         }
-        _ => Markup::default(),
+        _ => Html::default(),
     }
 }
 
-async fn review(visit: &Visit, approval: &Approval) -> Result<Markup, Problem> {
+async fn review(visit: &Visit, approval: &Approval) -> Result<Html, Problem> {
     let request =
         Request::new(calls::ReviewRequest).with(p::ApprovalId, approval.open.approval_id.as_str());
     let review = visit.analyst()?.call(request).await?;
@@ -47,7 +47,7 @@ async fn review(visit: &Visit, approval: &Approval) -> Result<Markup, Problem> {
     Ok(html! { (before_and_after(&review.changes)) (details) })
 }
 
-fn before_and_after(changes: &[Change]) -> Markup {
+fn before_and_after(changes: &[Change]) -> Html {
     let value = |text: Option<&str>| text.map_or(html! { span.muted { "None" } }, verbatim);
     let rows = changes.iter().map(|it| {
         let after = if it.before == it.after {
@@ -61,7 +61,7 @@ fn before_and_after(changes: &[Change]) -> Markup {
     html! { @if !changes.is_empty() { (card("Before and after", note, table(&["What", "Before", "After"], rows))) } }
 }
 
-fn policy(review: &PolicyReview) -> Markup {
+fn policy(review: &PolicyReview) -> Html {
     let [present, new] = [&review.present, &review.new].map(|it| it.as_deref().unwrap_or_default());
     let changes = html! {
         @for warning in &review.warnings {

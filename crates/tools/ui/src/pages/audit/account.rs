@@ -2,7 +2,7 @@
 
 use keyward_commands::audit::account_events::AccountEvents;
 use keyward_proto::v1::AuditRecord;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use super::aliases::Names;
 use super::criteria::{self, Criteria, with_filters};
@@ -45,12 +45,12 @@ pub(super) async fn list(visit: &Visit) -> Outcome {
     };
     let body = html! {
         div.audit-filters { (criteria::form(visit)) }
-        (found.unwrap_or_else(|problem| problem.render()))
+        (found.unwrap_or_else(|problem| problem.to_html()))
     };
     Ok(page.actions(actions).body(body).into())
 }
 
-async fn events(visit: &Visit, criteria: &Criteria) -> Result<Markup, Problem> {
+async fn events(visit: &Visit, criteria: &Criteria) -> Result<Html, Problem> {
     let user = visit.user()?;
     let mut search = AccountEvents::new(user.client()?, criteria.lookup(), true, EVENTS_MAX + 1);
     let (mut rows, mut read, mut older) = (Vec::new(), 0, None);

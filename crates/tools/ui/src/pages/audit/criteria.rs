@@ -6,7 +6,7 @@ use keyward_commands::Request;
 use keyward_commands::audit::{event_name, parse_date_or_time, parse_key};
 use keyward_model::Timestamp;
 use keyward_usage::time_text;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::html::{Link, Shell, account_of, filters, input, key_name, select, verbatim};
 use crate::problem::Problem;
@@ -21,7 +21,7 @@ pub(super) struct Criteria {
     pub filter: Filter,
     pub hides_reads: bool,
     /// Says how short names were understood.
-    pub meaning: Vec<Markup>,
+    pub meaning: Vec<Html>,
 }
 
 impl Criteria {
@@ -130,7 +130,7 @@ pub(super) fn with_filters(visit: &Visit, link: Link) -> Link {
     names.fold(link, |link, name| link.optional(name, visit.param(name)))
 }
 
-pub(super) fn form(visit: &Visit) -> Markup {
+pub(super) fn form(visit: &Visit) -> Html {
     let field = |label, name, example| input(label, name, visit.param(name), example);
     let outcomes = [
         ("", "Any"),

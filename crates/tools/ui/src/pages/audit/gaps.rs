@@ -10,7 +10,7 @@ use keyward_commands::audit::coverage;
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_model::{NodeId, Timestamp};
 use keyward_usage::{Gap, GapKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 use parking_lot::Mutex;
 
 use super::search::{Budget, Cursor, Trouble};
@@ -151,7 +151,7 @@ impl Notes {
     }
 }
 
-pub(super) fn not_covered(gaps: &[Gap]) -> Markup {
+pub(super) fn not_covered(gaps: &[Gap]) -> Html {
     let is_serious = gaps.iter().any(|gap| gap.kind == GapKind::Unavailable);
     let content = html! {
         p { strong { @if is_serious { "Records may be missing" } @else { "Not covered" } } }

@@ -42,7 +42,9 @@ pub(super) async fn show(visit: &Visit, name: &str) -> Outcome {
     let keys = row.key.as_deref().into_iter().collect();
     let names = super::aliases_of(visit, keys).await;
     let mut known = vec![("Time", times::exact(row.time)), ("Principal", row.who(None))];
-    known.extend(Some(("Resource", row.what(&names))).filter(|(_, it)| !it.0.is_empty()));
+    if row.key.is_some() || row.subject.is_some() {
+        known.push(("Resource", row.what(&names)));
+    }
     known.extend(
         row.request_id.as_deref().map(|id| ("Request id", html! { code { (verbatim(id)) } })),
     );

@@ -5,7 +5,7 @@ use keyward_commands::audit::coverage::time_of;
 use keyward_commands::audit::{operation_of, subject_of};
 use keyward_model::NodeId;
 use keyward_proto::v1::AuditRecord;
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde::Deserialize;
 use serde_json::Value;
 
@@ -69,7 +69,7 @@ pub(super) struct Row {
     caller: Option<String>,
     /// The service or the web identity behind the call.
     origin: Option<String>,
-    subject: Option<String>,
+    pub subject: Option<String>,
     error: Option<String>,
     is_outcome_unknown: bool,
     needed_approval: bool,
@@ -130,7 +130,7 @@ impl Row {
         self.request_id.as_deref().map(|id| Link::to("/audit/requests").then(id))
     }
 
-    pub fn who(&self, usual_account: Option<&str>) -> Markup {
+    pub fn who(&self, usual_account: Option<&str>) -> Html {
         html! {
             @match (&self.caller, &self.origin) {
                 (Some(arn), origin) => {
@@ -143,7 +143,7 @@ impl Row {
         }
     }
 
-    pub fn what(&self, names: &Names) -> Markup {
+    pub fn what(&self, names: &Names) -> Html {
         html! {
             @match (&self.key, &self.subject) {
                 (Some(key), _) => (key_name(key, names.get(key).map(String::as_str))),
@@ -153,7 +153,7 @@ impl Row {
         }
     }
 
-    pub fn outcome(&self) -> Markup {
+    pub fn outcome(&self) -> Html {
         match (self.error.as_deref(), self.summarized) {
             (_, Some(calls)) => badge(Tone::Warning, plural(calls, "counted call")),
             _ if self.is_outcome_unknown => html! {
@@ -172,7 +172,7 @@ impl Row {
         }
     }
 
-    pub fn cells(&self, usual_account: Option<&str>, names: &Names) -> Vec<Markup> {
+    pub fn cells(&self, usual_account: Option<&str>, names: &Names) -> Vec<Html> {
         let (record, shown) = (record::link(self.node, self.sequence), times::text(self.time));
         let opened = self.explanation().unwrap_or_else(|| record.clone());
         let (day, hour) = shown.trim_end_matches(" UTC").split_once(' ').unwrap_or_default();

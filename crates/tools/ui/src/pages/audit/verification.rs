@@ -3,7 +3,7 @@
 use keyward_audit::Verification;
 use keyward_commands::audit::remote::about_node;
 use keyward_commands::audit::{NodeResult, uncommitted};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::gaps::not_covered;
 use super::verifier::{Report, State};
@@ -89,7 +89,7 @@ fn verdict(results: &[NodeResult]) -> (Tone, &'static str, String) {
 }
 
 /// Returns the summary line that both the list and the verification page show.
-pub(super) fn summary(visit: &Visit, state: &State) -> Markup {
+pub(super) fn summary(visit: &Visit, state: &State) -> Html {
     // The list takes this line from the other page, so the style sheet hides the link there.
     let more = html! { a.more href=(ADDRESS) { "Details" } };
     let content = match state {
@@ -122,7 +122,7 @@ pub(super) fn summary(visit: &Visit, state: &State) -> Markup {
     live("verification", &follow(state), content)
 }
 
-fn details(report: &Report) -> Markup {
+fn details(report: &Report) -> Html {
     let row = |(node, result): &NodeResult| {
         let figure = |value: Option<u64>| html! { @if let Some(value) = value { (number(value)) } };
         let found = result.as_ref().ok();
@@ -158,7 +158,7 @@ fn details(report: &Report) -> Markup {
     }
 }
 
-fn findings(found: &Verification) -> Markup {
+fn findings(found: &Verification) -> Html {
     let rows = found.findings.iter().map(|finding| {
         vec![
             html! { (verbatim(&finding.problem)) },

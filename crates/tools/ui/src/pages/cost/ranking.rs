@@ -3,7 +3,7 @@
 
 use keyward_api::actions::parameters as p;
 use keyward_usage::Row;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::usage::Period;
 use crate::html::charts::{Colour, Unit, bar};
@@ -65,7 +65,7 @@ impl<'a> Ranking<'a> {
 
     /// Shows the ranking. As part of a whole page, it ranks only the report's first page, and the
     /// script fetches the rest.
-    pub async fn show(&self, part: &Part<'_>) -> Result<(Markup, Follow), Problem> {
+    pub async fn show(&self, part: &Part<'_>) -> Result<(Html, Follow), Problem> {
         let request = self.period.request(self.visit.now(), self.by);
         let (mut leaders, mut marker) = (Leaders::default(), None);
         loop {
@@ -96,7 +96,7 @@ impl<'a> Ranking<'a> {
         Ok((card(HEADING, choices("segments", "Group by", views), content), follow))
     }
 
-    fn table(&self, leaders: &Leaders) -> Markup {
+    fn table(&self, leaders: &Leaders) -> Html {
         let shown = leaders.entries.get(self.skipped..).unwrap_or_default();
         if shown.is_empty() {
             return empty("Nothing to rank", "Keys and calls of the period appear here.");
@@ -127,7 +127,7 @@ impl<'a> Ranking<'a> {
         table(columns, shown.iter().map(row))
     }
 
-    fn pager(&self, rows: usize) -> Markup {
+    fn pager(&self, rows: usize) -> Html {
         html! {
             (part::pager(self.visit, self.skipped..self.skipped + ROWS, rows.min(RANK_MAX)))
             @if rows > RANK_MAX && self.skipped + ROWS >= RANK_MAX {

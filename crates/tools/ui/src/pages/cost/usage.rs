@@ -4,7 +4,7 @@ use http::StatusCode;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_commands::Request;
 use keyward_usage::{Figures, Report};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actor::{Actor, May};
 use crate::html::charts::{Chart, Colour, Series, Slot, Unit};
@@ -47,7 +47,7 @@ impl Period {
     }
 
     /// Links to this page with each period.
-    pub fn chooser(self, visit: &Visit) -> Markup {
+    pub fn chooser(self, visit: &Visit) -> Html {
         let here = part::whole(visit).without(AFTER);
         let link = |one: Self| (one.name, here.clone().with(PERIOD, one.id), one == self);
         choices("segments", "Period", Self::ALL.map(link))
@@ -100,7 +100,7 @@ pub(crate) async fn check_permission(actor: &Actor) -> Result<(), Problem> {
 }
 
 /// Lists what a response does not cover, from its member `NotCovered`.
-pub(crate) fn gaps(report: &Report) -> Markup {
+pub(crate) fn gaps(report: &Report) -> Html {
     let gaps = report.not_covered.as_deref().unwrap_or_default();
     let list = html! {
         details {
@@ -137,12 +137,12 @@ impl Usage {
     }
 
     /// Says what the totals lack, if anything.
-    pub fn gaps(&self) -> Markup {
+    pub fn gaps(&self) -> Html {
         gaps(&self.report)
     }
 
     /// Draws the calls by their outcome.
-    pub fn calls_chart(&self) -> Markup {
+    pub fn calls_chart(&self) -> Html {
         if self.report.total.calls == 0 {
             let heading = format!("No calls were counted in the last {}", self.period.name);
             return empty(&heading, "Calls of the KMS API appear here, with their outcome.");
@@ -159,7 +159,7 @@ impl Usage {
     }
 
     /// Draws only the calls that were throttled.
-    pub fn throttled_chart(&self) -> Markup {
+    pub fn throttled_chart(&self) -> Html {
         if self.report.total.throttled == 0 {
             let heading =
                 format!("No throttled calls were counted in the last {}", self.period.name);
@@ -170,7 +170,7 @@ impl Usage {
     }
 
     /// Draws what AWS would charge.
-    pub fn cost_chart(&self) -> Markup {
+    pub fn cost_chart(&self) -> Html {
         if self.report.total.cost == 0.0 {
             let heading = format!("No cost in the last {}", self.period.name);
             return empty(
@@ -201,7 +201,7 @@ impl Usage {
         Series { name, colour, values: sums.into_iter().map(Some).collect() }
     }
 
-    fn chart(&self, what: &str, unit: Unit, series: &[Series]) -> Markup {
+    fn chart(&self, what: &str, unit: Unit, series: &[Series]) -> Html {
         let period = self.period;
         let starts = (0..period.steps).map(|step| self.since + step * period.step);
         let slots: Vec<_> = starts.map(|start| period.slot(start)).collect();

@@ -8,7 +8,7 @@ use futures_util::future::join_all;
 use http::StatusCode;
 use keyward_model::ground::{Ground, Part};
 use keyward_proto::v1::GetKeyPolicyRequest;
-use maud::{Markup, html};
+use maud::{Html, html};
 use tokio::sync::OnceCell;
 
 use super::findings::{Located, Reference, Source, spread};
@@ -37,7 +37,7 @@ pub(crate) struct Decision<'a> {
 struct Document {
     text: String,
     /// Instructions for changing the policy.
-    change: Markup,
+    change: Html,
 }
 
 fn references<'a>(findings: Option<&'a [Ground]>) -> impl Iterator<Item = Reference<'a>> {
@@ -48,7 +48,7 @@ fn has(findings: Option<&[Ground]>, part: Part) -> bool {
     findings.into_iter().flatten().any(|finding| finding.part == part)
 }
 
-fn with_command(command: Shell) -> Markup {
+fn with_command(command: Shell) -> Html {
     html! { div.stack.tight { span.muted.small { "To change it:" } (command) } }
 }
 
@@ -80,7 +80,7 @@ impl<'a> Decision<'a> {
     }
 
     /// Returns a card for each policy.
-    pub async fn cards(&self, visit: &Visit, reader: &Reader<'_>) -> Markup {
+    pub async fn cards(&self, visit: &Visit, reader: &Reader<'_>) -> Html {
         let entity = &OnceCell::new();
         let cards = self.sources().into_iter().map(|source| async move {
             let document = self.read(visit, reader, entity, source).await;
@@ -101,7 +101,7 @@ impl<'a> Decision<'a> {
         html! { @for card in cards { (card) } }
     }
 
-    fn missing_identity_allow(&self, reader: &Reader<'_>) -> Markup {
+    fn missing_identity_allow(&self, reader: &Reader<'_>) -> Html {
         let is_missing = has(self.now.or(self.recorded), Part::NoIdentityAllow);
         let Some(holder) = Holder::of(self.principal).filter(|_| is_missing) else {
             return html! {};
@@ -164,7 +164,7 @@ impl<'a> Decision<'a> {
         Ok(Document { text, change })
     }
 
-    fn marked(&self, source: Source<'_>, document: &Document) -> Markup {
+    fn marked(&self, source: Source<'_>, document: &Document) -> Html {
         let of_source = |findings| references(findings).filter(|it| it.source == source);
         let locate = |reference: Reference<'a>| reference.locate(&document.text);
         let now: Vec<_> = of_source(self.now).filter_map(locate).collect();

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use keyward_api::responses::HeldCertificate;
 use keyward_env::{Env, RealEnv};
-use maud::{Markup, html};
+use maud::{Html, html};
 use serde_json::Value;
 
 use super::iam::Reader;
@@ -55,7 +55,7 @@ impl CertificateUses {
         Ok(Self { has_gaps: !search.gaps.is_empty(), ..uses })
     }
 
-    pub fn describe(&self, serial: &str) -> Markup {
+    pub fn describe(&self, serial: &str) -> Html {
         html! {
             @match (self.by_serial.get(serial), self.reached) {
                 (Some(time), _) => { "Last used in this Region at " (times::exact(*time)) },

@@ -2,7 +2,7 @@
 
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{FoundIdentity, HeldCertificate};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::certificate_uses::CertificateUses;
 use super::iam::{Entity, Held, Holder, Reader, is_built_in};
@@ -94,12 +94,12 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     Ok(if uses_keys { page.command(reader.command(arn, usage)) } else { page }.into())
 }
 
-fn document(policy: &str) -> Markup {
+fn document(policy: &str) -> Html {
     listing(spread(policy).as_deref().unwrap_or(policy), &[])
 }
 
-fn details(visit: &Visit, row: &FoundIdentity, uses: Option<&CertificateUses>) -> Markup {
-    let lines = |lines: Vec<Markup>| {
+fn details(visit: &Visit, row: &FoundIdentity, uses: Option<&CertificateUses>) -> Html {
+    let lines = |lines: Vec<Html>| {
         html! {
             @if lines.is_empty() { span.muted { "None" } }
             @for line in lines { div { (line) } }
@@ -159,7 +159,7 @@ fn id_of(held: &Held) -> String {
 }
 
 /// Lists the policies, and shows the chosen one.
-async fn policies(visit: &Visit, reader: &Reader<'_>, entity: &Entity) -> Markup {
+async fn policies(visit: &Visit, reader: &Reader<'_>, entity: &Entity) -> Html {
     let arn = entity.row.arn.as_str();
     let chosen = match visit.param("policy") {
         Some(id) => entity.policies.iter().find(|held| id_of(held) == id),
@@ -218,7 +218,7 @@ async fn keys(
     reader: &Reader<'_>,
     arn: &str,
     period: Period,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let request = period.request(visit.now(), "key").with(p::Principal, arn);
     let report = reader.call(arn, request).await?;
 

@@ -3,7 +3,7 @@
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::SharedAccess;
 use keyward_commands::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::iam::{Holder, Reader};
 use crate::html::{empty, key_name, plural, short_name, table, times, verbatim};
@@ -12,7 +12,7 @@ use crate::problem::Problem;
 const KEYS_MAX: usize = 50;
 
 /// Shows a user's access keys. Returns `None` unless the principal is a user.
-pub(super) async fn access_keys(reader: &Reader<'_>, arn: &str) -> Option<Result<Markup, Problem>> {
+pub(super) async fn access_keys(reader: &Reader<'_>, arn: &str) -> Option<Result<Html, Problem>> {
     let user = Holder::of(arn).filter(|holder| holder.kind == "User")?;
     let list = async {
         let listed = reader
@@ -40,7 +40,7 @@ pub(super) async fn access_keys(reader: &Reader<'_>, arn: &str) -> Option<Result
     Some(list.await)
 }
 
-pub(super) async fn usable_keys(reader: &Reader<'_>, arn: &str) -> Result<Markup, Problem> {
+pub(super) async fn usable_keys(reader: &Reader<'_>, arn: &str) -> Result<Html, Problem> {
     if reader.require("keyward:ReviewAccess").is_err() {
         return Ok(
             html! { p.muted { "To see them, you need the managed policy KeywardAuditor." } },

@@ -5,7 +5,7 @@ mod row;
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::KeyAccess;
 use keyward_commands::Request;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use self::row::{Row, Table};
 use super::{Key, Tab};
@@ -75,7 +75,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
                  policy `KeywardAccessAuditor`.",
             )
             .link("Show the key's details", key.tab(Tab::Details));
-        return Ok(page.body(why.render()).into());
+        return Ok(page.body(why.to_html()).into());
     }
     let found = match query.show {
         Some("unused") => require(&who_can).and(require(&usage)),
@@ -123,7 +123,7 @@ async fn search(visit: &Visit, key: &Key, query: &Query<'_>) -> Result<KeyAccess
     visit.analyst()?.call(request).await
 }
 
-fn toolbar(visit: &Visit, key: &Key, query: &Query<'_>, has_can: bool, has_did: bool) -> Markup {
+fn toolbar(visit: &Visit, key: &Key, query: &Query<'_>, has_can: bool, has_did: bool) -> Html {
     let here = visit.here().without(AFTER);
     let views = VIEWS.into_iter().filter(|(view, _)| match view {
         None => true,
@@ -150,7 +150,7 @@ fn toolbar(visit: &Visit, key: &Key, query: &Query<'_>, has_can: bool, has_did: 
     }
 }
 
-fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &KeyAccess) -> Markup {
+fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &KeyAccess) -> Html {
     let table = Table {
         visit,
         key,
@@ -190,7 +190,7 @@ fn results(visit: &Visit, key: &Key, query: &Query<'_>, found: &KeyAccess) -> Ma
 }
 
 /// Counts the principals. `rows` are all of them.
-fn summary(table: &Table<'_>, rows: &[Row<'_>], period: Period) -> Markup {
+fn summary(table: &Table<'_>, rows: &[Row<'_>], period: Period) -> Html {
     let count = |is: fn(&Row<'_>) -> bool| rows.iter().filter(|row| is(row)).count() as u64;
     let (can, did) = (table.has_can, table.has_did);
     let used = format!("used it in the last {}", period.name);
@@ -213,7 +213,7 @@ fn summary(table: &Table<'_>, rows: &[Row<'_>], period: Period) -> Markup {
 }
 
 /// Says what the usage of a response lacks, from its member `NotCovered`.
-pub(super) fn gaps(gaps: &[String]) -> Markup {
+pub(super) fn gaps(gaps: &[String]) -> Html {
     let list = html! {
         details {
             summary {
@@ -226,7 +226,7 @@ pub(super) fn gaps(gaps: &[String]) -> Markup {
     html! { @if !gaps.is_empty() { (notice(Tone::Warning, list)) } }
 }
 
-fn nobody(visit: &Visit, key: &Key, query: &Query<'_>) -> Markup {
+fn nobody(visit: &Visit, key: &Key, query: &Query<'_>) -> Html {
     let last = query.period.name;
     let all = html! { a.button href=(key.link()) { "Show all principals" } };
     match (query.search, query.show) {

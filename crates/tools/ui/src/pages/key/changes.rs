@@ -4,7 +4,7 @@ use std::ops::RangeInclusive;
 
 use keyward_model::limits::ROTATION_PERIOD_DAYS_DEFAULT;
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Key, Tab, last_use};
 use crate::actor::{Actor, May};
@@ -85,7 +85,7 @@ impl Change {
 
     /// Returns the form, or a disabled button with the reason. Its fields have what the person has
     /// typed, or what the address suggests.
-    pub fn form(self, visit: &Visit, key: &Key) -> Markup {
+    pub fn form(self, visit: &Visit, key: &Key) -> Html {
         let typed =
             |name| Some(visit.field(name)).filter(|it| !it.is_empty()).or(visit.param(name));
         let fields = html! {
@@ -118,7 +118,7 @@ impl Change {
         }
     }
 
-    pub fn send(self, visit: &Visit, key: &Key, content: Markup) -> Markup {
+    pub fn send(self, visit: &Visit, key: &Key, content: Html) -> Html {
         visit.form(&key.link().then(self.names().path), content)
     }
 
@@ -249,7 +249,7 @@ pub(crate) fn days(typed: &str, what: &str, allowed: RangeInclusive<i32>) -> Res
     })
 }
 
-pub(crate) fn rotation_days(typed: Option<&str>) -> Markup {
+pub(crate) fn rotation_days(typed: Option<&str>) -> Html {
     html! {
         label.field.days {
             span { "Period in days" }
@@ -259,12 +259,12 @@ pub(crate) fn rotation_days(typed: Option<&str>) -> Markup {
     }
 }
 
-pub(crate) fn needs_approval() -> Markup {
+pub(crate) fn needs_approval() -> Html {
     html! { span.muted.small { "A second person must approve this." } }
 }
 
 /// Returns the buttons beside the key's title, and why some are disabled.
-pub(super) fn buttons(visit: &Visit, key: &Key) -> Markup {
+pub(super) fn buttons(visit: &Visit, key: &Key) -> Html {
     const DELETE: &str = "kms:ScheduleKeyDeletion";
     let state = key.row.key_state.as_deref().unwrap_or_default();
     let is_or_unknown =
@@ -316,7 +316,7 @@ pub(super) fn buttons(visit: &Visit, key: &Key) -> Markup {
 }
 
 /// Returns a button that asks before it changes the key.
-fn confirmation(visit: &Visit, key: &Key, change: Change, label: &str) -> Markup {
+fn confirmation(visit: &Visit, key: &Key, change: Change, label: &str) -> Html {
     let id = format!("confirm-{}", change.names().path);
     let content = html! {
         div.stack {

@@ -11,7 +11,7 @@ use keyward_commands::Request;
 use keyward_model::limits::PENDING_WINDOW_DAYS_DEFAULT;
 use keyward_model::{KeySpec, KeyState};
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::changes::{self, Change};
 use super::{Key, Tab, details, gaps, grants, is_hidden, last_use};
@@ -77,7 +77,7 @@ async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
         May::Yes | May::No(_) => None,
     };
     let (default_days, asked) =
-        asked.unwrap_or_else(|| (PENDING_WINDOW_DAYS_DEFAULT.to_string(), Markup::default()));
+        asked.unwrap_or_else(|| (PENDING_WINDOW_DAYS_DEFAULT.to_string(), Html::default()));
     let days = if visit.is_post() { visit.field("days").trim() } else { &default_days };
     let access = html! { a href=(key.tab(Tab::Access)) { "Who can use it" } };
     let body = html! {
@@ -102,7 +102,7 @@ async fn page(visit: &Visit, key: &Key, problem: Option<&Problem>) -> Page {
 }
 
 /// Shows who has used a key lately, by the caller's own permissions.
-pub(crate) async fn recent_users(visit: &Visit, name: &str) -> Result<Markup, Problem> {
+pub(crate) async fn recent_users(visit: &Visit, name: &str) -> Result<Html, Problem> {
     let key = Key::load(visit, name).await?;
     Ok(recent_use(visit, &key, &callers(visit, &key, &recent(visit)).await))
 }
@@ -112,7 +112,7 @@ pub(crate) async fn reviewed(
     visit: &Visit,
     name: &str,
     review: DeletionReview,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let row = FoundKey {
         key_spec: Some(review.key_spec),
         key_usage: Some(review.key_usage),
@@ -154,7 +154,7 @@ async fn callers(visit: &Visit, key: &Key, since: &str) -> Result<KeyAccess, Pro
     Ok(found)
 }
 
-fn recent_use(visit: &Visit, key: &Key, callers: &Result<KeyAccess, Problem>) -> Markup {
+fn recent_use(visit: &Visit, key: &Key, callers: &Result<KeyAccess, Problem>) -> Html {
     let nothing = KeyAccess::default();
     let found = callers.as_ref().unwrap_or(&nothing);
     let principals = found.principals.as_slice();
@@ -199,7 +199,7 @@ fn recent_use(visit: &Visit, key: &Key, callers: &Result<KeyAccess, Problem>) ->
     }
 }
 
-fn caller(visit: &Visit, key: &Key, caller: &AccessRow) -> Vec<Markup> {
+fn caller(visit: &Visit, key: &Key, caller: &AccessRow) -> Vec<Html> {
     let is_use = |did: &&MadeCalls| {
         let operation = Operation::named(did.operation.as_str());
         operation.is_some_and(|it| it.plane() == Plane::Use) && did.last_hour.is_some()
@@ -216,14 +216,14 @@ fn caller(visit: &Visit, key: &Key, caller: &AccessRow) -> Vec<Markup> {
     ]
 }
 
-async fn grantees(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
+async fn grantees(visit: &Visit, key: &Key) -> Result<Html, Problem> {
     let found = grants::list(visit, key, None).await?;
     let names: BTreeSet<_> = found.grants.iter().map(grants::grantee).collect();
     let more = if found.truncated { "More than " } else { "" };
     Ok(grants_of(key, &names, &format!("{more}{}", plural(found.grants.len() as u64, "grant"))))
 }
 
-fn grants_of(key: &Key, names: &BTreeSet<&str>, count: &str) -> Markup {
+fn grants_of(key: &Key, names: &BTreeSet<&str>, count: &str) -> Html {
     html! {
         @if names.is_empty() {
             span.muted { "None" }
@@ -238,7 +238,7 @@ fn grants_of(key: &Key, names: &BTreeSet<&str>, count: &str) -> Markup {
 }
 
 /// Returns nothing for a key of one Region.
-async fn regions(visit: &Visit, key: &Key) -> Option<Result<Markup, Problem>> {
+async fn regions(visit: &Visit, key: &Key) -> Option<Result<Html, Problem>> {
     if !key.id.starts_with("mrk-") {
         return None;
     }
@@ -250,7 +250,7 @@ async fn regions(visit: &Visit, key: &Key) -> Option<Result<Markup, Problem>> {
     }))
 }
 
-fn other_regions(others: &[String], is_primary: bool) -> Markup {
+fn other_regions(others: &[String], is_primary: bool) -> Html {
     html! {
         @if others.is_empty() {
             span.muted { "None" }
@@ -266,12 +266,12 @@ fn other_regions(others: &[String], is_primary: bool) -> Markup {
 
 fn consequences(
     key: &Key,
-    grantees: Result<Markup, Problem>,
-    regions: Option<Result<Markup, Problem>>,
-    objects: Option<Result<Markup, Problem>>,
-) -> Markup {
+    grantees: Result<Html, Problem>,
+    regions: Option<Result<Html, Problem>>,
+    objects: Option<Result<Html, Problem>>,
+) -> Html {
     let unknown = |why: &str| html! { strong { "Unknown. " } span.muted { (why) } };
-    let known = |part: Result<Markup, Problem>| part.unwrap_or_else(|it| unknown(it.message()));
+    let known = |part: Result<Html, Problem>| part.unwrap_or_else(|it| unknown(it.message()));
     let has_public_key = KeySpec::named(key.row.key_spec.as_deref().unwrap_or_default())
         .is_some_and(KeySpec::is_asymmetric);
     let data = html! {
@@ -302,7 +302,7 @@ fn consequences(
     )
 }
 
-fn disable_first(visit: &Visit, key: &Key) -> Markup {
+fn disable_first(visit: &Visit, key: &Key) -> Html {
     let content = html! {
         p {
             "A disabled key fails like a deleted one, but you can enable it again at any time. "
@@ -313,7 +313,7 @@ fn disable_first(visit: &Visit, key: &Key) -> Markup {
     card("Safer: disable it first", "", content)
 }
 
-fn form(visit: &Visit, key: &Key, days: &str) -> Markup {
+fn form(visit: &Visit, key: &Key, days: &str) -> Html {
     let may = key.may(ACTION);
     let fields = html! {
         div.stack {

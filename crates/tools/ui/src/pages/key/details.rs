@@ -1,7 +1,7 @@
 //! A key's properties, aliases, tags, rotations and replicas.
 
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::changes::Change;
 use super::{Key, Tab, gaps, is_hidden, last_use, pair};
@@ -67,7 +67,7 @@ async fn describe(visit: &Visit, key: &Key) -> Result<v1::KeyMetadata, Problem> 
     Ok(found.key_metadata.unwrap_or_default())
 }
 
-fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Problem>) -> Markup {
+fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Problem>) -> Html {
     let row = &key.row;
     let mono = |value: &str| html! { span.mono { (verbatim(value)) } };
 
@@ -112,11 +112,11 @@ fn properties(visit: &Visit, key: &Key, described: &Result<v1::KeyMetadata, Prob
     }
 }
 
-fn hidden(permission: &str) -> Markup {
+fn hidden(permission: &str) -> Html {
     html! { p.muted { "To see them all, you need " code { (permission) } "." } }
 }
 
-fn aliases(visit: &Visit, key: &Key) -> Markup {
+fn aliases(visit: &Visit, key: &Key) -> Html {
     let aliases = key.row.aliases();
     html! {
         @if !aliases.is_empty() {
@@ -131,7 +131,7 @@ fn aliases(visit: &Visit, key: &Key) -> Markup {
     }
 }
 
-fn tags(visit: &Visit, key: &Key) -> Markup {
+fn tags(visit: &Visit, key: &Key) -> Html {
     let tags = key.row.tags.as_ref().filter(|tags| !tags.is_empty());
     let may_remove = Change::Untag.may(key);
     let tag = |name: &str, value: &str| {
@@ -159,7 +159,7 @@ fn tags(visit: &Visit, key: &Key) -> Markup {
 }
 
 /// Returns nothing for a key that cannot be rotated.
-async fn rotation(visit: &Visit, key: &Key, metadata: Option<&v1::KeyMetadata>) -> Option<Markup> {
+async fn rotation(visit: &Visit, key: &Key, metadata: Option<&v1::KeyMetadata>) -> Option<Html> {
     let spec = key.row.key_spec.as_deref();
     if spec.is_some_and(|spec| spec != "SYMMETRIC_DEFAULT")
         || metadata.is_some_and(|it| it.custom_key_store_id.is_some())
@@ -177,7 +177,7 @@ async fn schedule(
     visit: &Visit,
     key: &Key,
     metadata: Option<&v1::KeyMetadata>,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let user = key.user_for(visit, "kms:GetKeyRotationStatus")?;
     let request = v1::GetKeyRotationStatusRequest { key_id: key.reference.clone() };
     let status = user.rpc(request).await?;
@@ -209,7 +209,7 @@ async fn schedule(
     })
 }
 
-async fn materials(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
+async fn materials(visit: &Visit, key: &Key) -> Result<Html, Problem> {
     let request = v1::ListKeyRotationsRequest {
         key_id: key.reference.clone(),
         include_key_material: Some("ALL_KEY_MATERIAL".to_owned()),
@@ -262,7 +262,7 @@ pub(super) async fn replication(
     user.rpc(request).await
 }
 
-async fn replicas(visit: &Visit, key: &Key) -> Result<Markup, Problem> {
+async fn replicas(visit: &Visit, key: &Key) -> Result<Html, Problem> {
     let status = replication(visit, key).await?;
     let row = |replica: &v1::KeyReplica| {
         let state = match (replica.up_to_date, replica.creating, replica.behind_milliseconds) {

@@ -1,7 +1,7 @@
 //! The grants of a key. The Region lists them without their tokens.
 
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Key, Tab};
 use crate::html::{AFTER, Shell, empty, or_why, pager, principal, table, times, verbatim};
@@ -50,7 +50,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     Ok(page.command(Shell::new("grant list").arg(&key.reference)).into())
 }
 
-fn row(visit: &Visit, key: &Key, grant: &v1::GrantListEntry) -> Vec<Markup> {
+fn row(visit: &Visit, key: &Key, grant: &v1::GrantListEntry) -> Vec<Html> {
     let retiring = grant.retiring_service_principal.as_ref().or(grant.retiring_principal.as_ref());
     let created = grant.creation_date.as_ref().map(times::of_proto);
     vec![
@@ -66,7 +66,7 @@ fn row(visit: &Visit, key: &Key, grant: &v1::GrantListEntry) -> Vec<Markup> {
     ]
 }
 
-fn constraints(constraints: &v1::GrantConstraints) -> Markup {
+fn constraints(constraints: &v1::GrantConstraints) -> Html {
     let contexts = [
         ("The context has", &constraints.encryption_context_subset),
         ("The context is exactly", &constraints.encryption_context_equals),

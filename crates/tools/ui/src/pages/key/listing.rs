@@ -2,7 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use crate::html::{Tone, verbatim};
 
@@ -13,29 +13,29 @@ const CONTEXT: usize = 2;
 pub(crate) struct Mark {
     pub lines: RangeInclusive<usize>,
     pub tone: Tone,
-    pub note: Markup,
+    pub note: Html,
 }
 
 impl Mark {
-    pub fn new(lines: RangeInclusive<usize>, tone: Tone, note: impl Render) -> Self {
-        Self { lines, tone, note: note.render() }
+    pub fn new(lines: RangeInclusive<usize>, tone: Tone, note: impl ToHtml) -> Self {
+        Self { lines, tone, note: note.to_html() }
     }
 }
 
 /// Shows the whole policy. A note follows the last of its lines.
-pub(crate) fn listing(policy: &str, marks: &[Mark]) -> Markup {
+pub(crate) fn listing(policy: &str, marks: &[Mark]) -> Html {
     lines(policy, marks, |_| true)
 }
 
 /// Shows only the marked lines, and those around them.
-pub(crate) fn excerpt(policy: &str, marks: &[Mark]) -> Markup {
+pub(crate) fn excerpt(policy: &str, marks: &[Mark]) -> Html {
     lines(policy, marks, |line| {
         let mut ranges = marks.iter().map(|mark| &mark.lines);
         ranges.any(|it| line + CONTEXT >= *it.start() && line <= it.end() + CONTEXT)
     })
 }
 
-fn lines(policy: &str, marks: &[Mark], is_shown: impl Fn(usize) -> bool) -> Markup {
+fn lines(policy: &str, marks: &[Mark], is_shown: impl Fn(usize) -> bool) -> Html {
     // An error can be at the end of the document, after its last line break.
     let last = policy.lines().count().max(1);
     let lines = policy.lines().chain(policy.is_empty().then_some(""));
@@ -59,7 +59,7 @@ fn lines(policy: &str, marks: &[Mark], is_shown: impl Fn(usize) -> bool) -> Mark
 }
 
 /// One line of a `div.listing`. A selection does not include its label.
-pub(super) fn row(label: impl Render, tone: Option<Tone>, line: &str) -> Markup {
+pub(super) fn row(label: impl ToHtml, tone: Option<Tone>, line: &str) -> Html {
     html! {
         div.row.marked[tone.is_some()].(tone.map_or("", Tone::class)) data-line=(label) {
             span { (verbatim(&line.replace('\t', "  "))) }

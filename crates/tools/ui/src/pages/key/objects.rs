@@ -1,7 +1,7 @@
 //! The KMIP objects and clients of a key. The Region gives the console no object's content.
 
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::Key;
 use crate::actor::{Actor, May};
@@ -38,7 +38,7 @@ async fn clients(visit: &Visit, key: &Key) -> Result<Vec<v1::KmipClient>, Proble
 }
 
 /// Links to the page of a key's objects and clients. Returns nothing if the key is known to have none.
-pub(super) async fn summary(visit: &Visit, key: &Key) -> Option<Result<Markup, Problem>> {
+pub(super) async fn summary(visit: &Visit, key: &Key) -> Option<Result<Html, Problem>> {
     if key.row.key_spec.as_deref().is_some_and(|it| it != "SYMMETRIC_DEFAULT") {
         return None;
     }

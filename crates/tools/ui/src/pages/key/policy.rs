@@ -10,7 +10,7 @@ pub(crate) use form::changed_lines;
 
 use http::StatusCode;
 use keyward_proto::v1;
-use maud::{Markup, Render, html};
+use maud::{Html, ToHtml, html};
 
 use self::document::{digest, editable, with_plain_breaks};
 use self::findings::{Finding, Findings};
@@ -37,8 +37,8 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     let (stored, (may_lint, _)) = tokio::join!(read(visit, &key), may_analyze(visit, &key));
     let may = key.may(PUT);
     let stored = match stored {
-        Ok(Err(why)) if !may.is_allowed() => return Ok(page.body(why.render()).into()),
-        Err(problem) => return Ok(page.status(problem.status).body(problem.render()).into()),
+        Ok(Err(why)) if !may.is_allowed() => return Ok(page.body(why.to_html()).into()),
+        Err(problem) => return Ok(page.status(problem.status).body(problem.to_html()).into()),
         Ok(stored) => stored,
     };
     let text = stored.as_deref().map(editable).unwrap_or_default();
@@ -63,7 +63,7 @@ fn asked_for(visit: &Visit, text: &str) -> Option<Mark> {
     Some(Mark::new(lines, Tone::Info, format!("Statement {number}")))
 }
 
-fn read_only(text: &str, marks: &[Mark], reason: &str) -> Markup {
+fn read_only(text: &str, marks: &[Mark], reason: &str) -> Html {
     let why = html! { strong { "You cannot change this policy. " } (reason) };
     card("Key policy", "", html! { (notice(Tone::Neutral, why)) (listing(text, marks)) })
 }
@@ -101,7 +101,7 @@ pub(crate) async fn changes(
     key_arn: &str,
     present: Option<&str>,
     policy: &str,
-) -> Result<Markup, Problem> {
+) -> Result<Html, Problem> {
     let stored = match present {
         Some(present) => Ok(present.to_owned()),
         None => async { read(visit, &Key::load(visit, key_arn).await?).await? }.await,
@@ -121,14 +121,14 @@ pub(crate) async fn changes(
 }
 
 /// Shows who would gain and who would lose access if the key had this policy.
-pub(crate) async fn effects(visit: &Visit, key_arn: &str, policy: &str) -> Result<Markup, Problem> {
+pub(crate) async fn effects(visit: &Visit, key_arn: &str, policy: &str) -> Result<Html, Problem> {
     let (key, analyst) = (Key::load(visit, key_arn).await?, visit.analyst()?);
     let impact = Impact::of(visit, analyst, &key, policy, None).await?;
     Ok(html! {
         @if impact.locks_out_everybody() {
             (notice(Tone::Bad, "Nobody could change this policy again, except through break-glass."))
         }
-        (impact.render(visit, &key, |_| preview_command(&key).render()))
+        (impact.render(visit, &key, |_| preview_command(&key).to_html()))
     })
 }
 

@@ -2,7 +2,7 @@
 
 use keyward_api::actions::parameters as p;
 use keyward_usage::{Report, Row};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::{Key, Tab};
 use crate::html::charts::{Colour, bar};
@@ -22,7 +22,7 @@ pub(crate) async fn show(visit: &Visit, name: &str) -> Outcome {
     Ok(page.command(command("hour")).command(command("operation")).into())
 }
 
-async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<Markup, Problem> {
+async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<Html, Problem> {
     let analyst = visit.analyst()?;
     check_permission(analyst).await?;
     let (usage, operations) = tokio::join!(
@@ -51,7 +51,7 @@ async fn content(visit: &Visit, key: &Key, period: Period, now: i64) -> Result<M
     })
 }
 
-fn by_operation(report: Report) -> Markup {
+fn by_operation(report: Report) -> Html {
     let mut rows: Vec<_> = report.rows.into_iter().filter(|row| row.figures.calls > 0).collect();
     rows.sort_by_key(|row| std::cmp::Reverse(row.figures.calls));
     let row = |Row { name, figures, .. }: Row| {

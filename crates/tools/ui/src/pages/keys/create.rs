@@ -3,7 +3,7 @@
 use keyward_model::limits::TAGS_PER_KEY_MAX;
 use keyward_model::{AliasName, KeySpec, KeyUsage};
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::types::{spec_label, usage_label};
 use crate::actor::{Actor, May, Permissions};
@@ -189,7 +189,7 @@ pub(crate) async fn submit(visit: &Visit) -> Outcome {
     })
 }
 
-fn hint(may: &May, usual: &str) -> Markup {
+fn hint(may: &May, usual: &str) -> Html {
     html! {
         small {
             @match may {

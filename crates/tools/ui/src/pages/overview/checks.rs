@@ -3,7 +3,7 @@
 use std::cmp::Reverse;
 
 use keyward_commands::{Finding, Severity, findings};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::part::{self, PART, Part};
 use crate::html::{Follow, Tone, badge, card, plural, prose};
@@ -13,7 +13,7 @@ use crate::visit::Visit;
 const HEADING: &str = "What needs attention";
 
 /// The checks read all principals, so the whole page never waits for them.
-pub(super) async fn show(visit: &Visit) -> Markup {
+pub(super) async fn show(visit: &Visit) -> Html {
     let part = Part::new(visit, "checks", HEADING);
     match visit.param(PART) {
         None => part.later(),
@@ -21,7 +21,7 @@ pub(super) async fn show(visit: &Visit) -> Markup {
     }
 }
 
-async fn run(visit: &Visit) -> Result<(Markup, Follow), Problem> {
+async fn run(visit: &Visit) -> Result<(Html, Follow), Problem> {
     let mut all = findings(visit.operator()?.client()?).await?;
     all.sort_by_key(|finding| Reverse(finding.severity));
     let (open, passed) = all.split_at(all.partition_point(|one| one.severity != Severity::Ok));
@@ -34,7 +34,7 @@ async fn run(visit: &Visit) -> Result<(Markup, Follow), Problem> {
     Ok((card(HEADING, "", content), Follow::Nothing))
 }
 
-fn list(findings: &[Finding]) -> Markup {
+fn list(findings: &[Finding]) -> Html {
     html! {
         ul.findings { @for finding in findings { li {
             div { @match finding.severity {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use http::StatusCode;
 use keyward_env::{Env, RealEnv};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::html::{AFTER, Follow, Link, card, live, progress};
 use crate::problem::Problem;
@@ -28,10 +28,10 @@ pub(crate) fn whole(visit: &Visit) -> Link {
 }
 
 /// Fails if the address names another part than these. Links to the whole page if it names one.
-pub(crate) fn check(visit: &Visit, parts: &[&str]) -> Result<Markup, Problem> {
+pub(crate) fn check(visit: &Visit, parts: &[&str]) -> Result<Html, Problem> {
     const LABEL: &str = "Show the whole page";
     match visit.param(PART) {
-        None => Ok(Markup::default()),
+        None => Ok(Html::default()),
         Some(id) if parts.contains(&id) => Ok(html! { a.button href=(whole(visit)) { (LABEL) } }),
         Some(_) => Err(Problem::invalid(format!("The part must be one of: {}.", parts.join(", ")))
             .link(LABEL, whole(visit))),
@@ -39,7 +39,7 @@ pub(crate) fn check(visit: &Visit, parts: &[&str]) -> Result<Markup, Problem> {
 }
 
 /// Links to the first and the next page of a list in a part. `shown` are the positions of its rows.
-pub(crate) fn pager(visit: &Visit, shown: Range<usize>, rows: usize) -> Markup {
+pub(crate) fn pager(visit: &Visit, shown: Range<usize>, rows: usize) -> Html {
     html! {
         @if shown.start > 0 || shown.end < rows {
             nav.pager aria-label="Pages" {
@@ -84,12 +84,12 @@ impl<'a> Part<'a> {
     /// Returns the part. If it is slow, or the address asks for another one, `content` is dropped.
     pub async fn show(
         &self,
-        content: impl Future<Output = Result<(Markup, Follow), Problem>> + Send,
-    ) -> Markup {
+        content: impl Future<Output = Result<(Html, Follow), Problem>> + Send,
+    ) -> Html {
         let found = match self.visit.param(PART) {
             None => RealEnv.timeout(WAIT, content).await,
             Some(_) if self.is_alone() => Some(content.await),
-            Some(_) => return Markup::default(),
+            Some(_) => return Html::default(),
         };
         match found {
             Some(Ok((content, follow))) => live(self.id, &follow, content),
@@ -99,7 +99,7 @@ impl<'a> Part<'a> {
     }
 
     /// Returns what stands for the part until the script has fetched it.
-    pub fn later(&self) -> Markup {
+    pub fn later(&self) -> Html {
         let text = html! { "Asking the Region… " a href=(self.link()) { "Open this part alone" } };
         let waiting = card(self.heading, "", progress(None, text));
         live(self.id, &Follow::MoreRows(self.link()), waiting)

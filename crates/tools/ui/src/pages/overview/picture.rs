@@ -2,14 +2,14 @@
 
 use keyward_commands::outage;
 use keyward_proto::v1::{ClusterStatusResponse, NodeStatus, RegionLink};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::html::{Tone, badge, plural, times, verbatim};
 
 /// The most nodes side by side. A second row is above the leader.
 const ROW_MAX: usize = 4;
 
-pub(super) fn draw(status: &ClusterStatusResponse, state: Markup, links: &[RegionLink]) -> Markup {
+pub(super) fn draw(status: &ClusterStatusResponse, state: Html, links: &[RegionLink]) -> Html {
     let leader = status.nodes.iter().find(|node| node.leader && node.reachable);
     let others: Vec<_> = status.nodes.iter().filter(|node| Some(*node) != leader).collect();
     let is_tree = leader.is_some() && others.len() <= 2 * ROW_MAX;
@@ -47,7 +47,7 @@ pub(super) fn draw(status: &ClusterStatusResponse, state: Markup, links: &[Regio
     }
 }
 
-fn node(node: &NodeStatus, leader: Option<&NodeStatus>) -> Markup {
+fn node(node: &NodeStatus, leader: Option<&NodeStatus>) -> Html {
     let (tone, role) = match node {
         _ if !node.reachable => (Tone::Bad, "Down"),
         _ if outage(node).is_some() => (Tone::Warning, "Not serving"),
@@ -103,7 +103,7 @@ fn duration(ms: u64) -> String {
     }
 }
 
-fn link(link: &RegionLink) -> Markup {
+fn link(link: &RegionLink) -> Html {
     let (tone, state) = match link.last_contact_milliseconds {
         _ if link.failing.is_some() => (Tone::Bad, "Link down"),
         None => (Tone::Warning, "No contact yet"),
@@ -149,7 +149,7 @@ mod tests {
             };
             let nodes = (1..=count).map(node).collect();
             let status = ClusterStatusResponse { nodes, ..Default::default() };
-            let picture = draw(&status, Markup::default(), &[]).into_string();
+            let picture = draw(&status, Html::default(), &[]).into_string();
             assert!((1..=count).all(|id| picture.matches(&format!(">Node {id}<")).count() == 1));
         }
     }

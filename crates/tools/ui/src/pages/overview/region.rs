@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use keyward_api::actions::calls;
 use keyward_commands::{Health, Verdict, judge_from_here};
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::part::within;
 use super::picture;
@@ -24,7 +24,7 @@ pub(super) async fn show(
     visit: &Visit,
     again: Link,
     is_down: &AtomicBool,
-) -> Result<(Markup, Follow), Problem> {
+) -> Result<(Html, Follow), Problem> {
     let Ok(operator) = visit.operator() else { return for_user(visit, is_down).await };
     let status = operator.rpc(v1::ClusterStatusRequest {});
     let status = match within(5, status).await {
@@ -77,10 +77,10 @@ pub(super) async fn show(
     Ok((content, Follow::Refresh(again, if is_well { QUIET_REFRESH_MS } else { REFRESH_MS })))
 }
 
-fn trouble(status: &v1::ClusterStatusResponse, verdict: &Verdict) -> Markup {
+fn trouble(status: &v1::ClusterStatusResponse, verdict: &Verdict) -> Html {
     let is_node_down = status.nodes.iter().any(|node| !node.reachable);
     let (tone, heading) = match verdict.health {
-        Health::Healthy => return Markup::default(),
+        Health::Healthy => return Html::default(),
         Health::Degraded => (Tone::Warning, "The Region serves calls, but something has failed"),
         Health::NotServing => (Tone::Bad, "The Region serves no calls"),
     };
@@ -103,7 +103,7 @@ fn trouble(status: &v1::ClusterStatusResponse, verdict: &Verdict) -> Markup {
     notice(tone, content)
 }
 
-fn failing_link(region: &str, why: &str) -> Markup {
+fn failing_link(region: &str, why: &str) -> Html {
     let next = "Check that Region, and the network between both. Changes wait until the link is \
                 back. If the Region is lost for good, see `keyward region promote --help`.";
     let content = html! {
@@ -115,7 +115,7 @@ fn failing_link(region: &str, why: &str) -> Markup {
 }
 
 /// Only operators may ask about nodes. Any caller sees whether the Region serves it.
-async fn for_user(visit: &Visit, is_down: &AtomicBool) -> Result<(Markup, Follow), Problem> {
+async fn for_user(visit: &Visit, is_down: &AtomicBool) -> Result<(Html, Follow), Problem> {
     let request = keyward_commands::Request::new(calls::CheckPermissions);
     let found = within(5, visit.user()?.call(request)).await.inspect_err(|problem| {
         is_down.store(problem.status.is_server_error(), Ordering::Relaxed);

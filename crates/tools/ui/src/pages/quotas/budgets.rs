@@ -1,7 +1,7 @@
 //! The memory that each account's keys, grants and policies take.
 
 use keyward_proto::v1;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::limits::Selection;
 use crate::html::charts::meter;
@@ -12,10 +12,7 @@ use crate::visit::Visit;
 pub(super) const HEADING: &str = "Memory budgets";
 const ROWS: usize = 10;
 
-pub(super) async fn show(
-    visit: &Visit,
-    selection: &Selection,
-) -> Result<(Markup, Follow), Problem> {
+pub(super) async fn show(visit: &Visit, selection: &Selection) -> Result<(Html, Follow), Problem> {
     let request = v1::ListBudgetsRequest { account: selection.account() };
     let listed = visit.operator()?.rpc(request).await?;
     let budgets: Vec<_> = listed.budgets.iter().filter(|one| one.used_bytes.is_some()).collect();

@@ -2,7 +2,7 @@
 
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1::{self, BucketUsage};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::samples::{Rate, STEP_MS, Samples, is_rate};
 use crate::actor::Actor;
@@ -71,7 +71,7 @@ pub(super) async fn show(
     visit: &Visit,
     selection: &Selection,
     again: Link,
-) -> Result<(Markup, Follow), Problem> {
+) -> Result<(Html, Follow), Problem> {
     let operator = visit.operator()?;
     let usage = operator.rpc(v1::GetQuotaUsageRequest {}).await?;
     let missing = html! { @for node in &usage.missing_nodes {
@@ -123,7 +123,7 @@ pub(super) async fn show(
 }
 
 /// Says why no limit has counted a call, and returns whether there are quotas.
-async fn unused(operator: &Actor) -> Result<(Markup, bool), Problem> {
+async fn unused(operator: &Actor) -> Result<(Html, bool), Problem> {
     let quotas = operator.rpc(v1::ListQuotasRequest {}).await?.quotas;
     let content = match quotas.len() as u64 {
         0 => {
@@ -149,7 +149,7 @@ fn limit_text(limit: &v1::QuotaLimit) -> String {
     format!("{} a {}", number(limit.limit), limit.window)
 }
 
-fn quota_row(quota: &v1::Quota) -> Vec<Markup> {
+fn quota_row(quota: &v1::Quota) -> Vec<Html> {
     let name = quota.name.clone().unwrap_or_default();
     let limits: Vec<_> = quota.limits.iter().map(limit_text).collect();
     vec![
@@ -178,14 +178,14 @@ impl<'a> Line<'a> {
         self.used.unwrap_or(0.0) / self.limit.max(1.0)
     }
 
-    fn holder(&self, usual_account: Option<&str>) -> Markup {
+    fn holder(&self, usual_account: Option<&str>) -> Html {
         match self.bucket.holder.strip_prefix("principal ") {
             Some(arn) => principal(arn, usual_account),
             None => html! { span.name { (verbatim(&self.bucket.holder)) } },
         }
     }
 
-    fn row(&self, account: Option<&str>) -> Vec<Markup> {
+    fn row(&self, account: Option<&str>) -> Vec<Html> {
         let limit = self.bucket.limit.clone().unwrap_or_default();
         let unit = if is_rate(self.bucket) { Unit::PerSecond } else { Unit::Count };
         vec![
@@ -201,7 +201,7 @@ impl<'a> Line<'a> {
         ]
     }
 
-    fn chart(&self, samples: &Samples, account: Option<&str>, now: i64) -> Markup {
+    fn chart(&self, samples: &Samples, account: Option<&str>, now: i64) -> Html {
         let course = samples.course(self.bucket);
         let slot = |back: usize| {
             let time = times::date_time(now - back as i64 * STEP_MS);

@@ -4,7 +4,7 @@ use std::cmp::Reverse;
 
 use keyward_api::responses::{AccessRow, AllowedAction, MadeCalls};
 use keyward_model::ground::{Ground, Label, Part, PolicyName, UNKNOWN_VALUE};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::html::{Link, Tone, badge, number, plural, principal, table};
 use crate::html::{times, verbatim};
@@ -95,7 +95,7 @@ pub(super) struct Table<'a> {
 }
 
 impl Table<'_> {
-    pub fn render(&self, rows: &[Row<'_>], period: Period) -> Markup {
+    pub fn render(&self, rows: &[Row<'_>], period: Period) -> Html {
         let did = format!("Did, in {}", period.name);
         let columns =
             [Some("Principal"), self.has_can.then_some("Can"), self.has_did.then_some(&did)];
@@ -107,7 +107,7 @@ impl Table<'_> {
         table(&Vec::from_iter(columns.into_iter().flatten()), rows.iter().map(cells))
     }
 
-    pub fn legend(&self) -> Markup {
+    pub fn legend(&self) -> Html {
         html! {
             div.line.key-to-chips {
                 @if self.has_did {
@@ -119,7 +119,7 @@ impl Table<'_> {
         }
     }
 
-    fn name(&self, row: &Row<'_>) -> Markup {
+    fn name(&self, row: &Row<'_>) -> Html {
         let unused = if self.has_gaps { "No recorded use" } else { "Unused access" };
         html! {
             div { (principal(row.arn, Some(&self.key.account))) }
@@ -131,7 +131,7 @@ impl Table<'_> {
         }
     }
 
-    fn can(&self, row: &Row<'_>, all: &[Row<'_>]) -> Markup {
+    fn can(&self, row: &Row<'_>, all: &[Row<'_>]) -> Html {
         let roles =
             Vec::from_iter(all.iter().filter(|it| it.assumers.iter().any(|arn| *arn == row.arn)));
         let groups = GROUPS.map(|(group, name)| (name, row.group(group)));
@@ -175,7 +175,7 @@ impl Table<'_> {
         }
     }
 
-    fn actions(&self, row: &Row<'_>, actions: &[&AllowedAction]) -> Markup {
+    fn actions(&self, row: &Row<'_>, actions: &[&AllowedAction]) -> Html {
         let is_use = actions.iter().any(|can| can.group == "use");
         let used = actions.iter().filter(|can| self.has_did && can.unused != Some(true)).count();
         let shown = match actions.len() {
@@ -203,7 +203,7 @@ impl Table<'_> {
     }
 
     /// Shows an action, and links to its simulation.
-    fn chip(&self, row: &Row<'_>, can: &AllowedAction) -> Markup {
+    fn chip(&self, row: &Row<'_>, can: &AllowedAction) -> Html {
         let action = can.action.as_str();
         let (class, state) = match can.unused == Some(true) {
             _ if !self.has_did => ("", "allowed"),
@@ -228,7 +228,7 @@ impl Table<'_> {
     }
 
     /// Shortens a reason, and links it to the statement or the grant that it begins with.
-    fn reason(&self, row: &Row<'_>, at: usize) -> Markup {
+    fn reason(&self, row: &Row<'_>, at: usize) -> Html {
         let reason = &row.reasons[at];
         let Some(mut ground) = row.grounds.get(at).filter(|it| it.part == Part::Allows).cloned()
         else {
@@ -268,7 +268,7 @@ impl Table<'_> {
         (name, Some(self.key.tab(Tab::Policy).with("statement", number)))
     }
 
-    fn did(&self, row: &Row<'_>) -> Markup {
+    fn did(&self, row: &Row<'_>) -> Html {
         let shown = if row.did.len() <= SHOWN + 1 { row.did.len() } else { SHOWN };
         let (first, rest) = row.did.split_at(shown);
         html! {
@@ -288,7 +288,7 @@ impl Table<'_> {
     }
 
     /// Shows the denied and the other calls of an operation, and links to their audit records.
-    fn calls(&self, row: &Row<'_>, calls: &MadeCalls) -> Markup {
+    fn calls(&self, row: &Row<'_>, calls: &MadeCalls) -> Html {
         let operation = calls.operation.as_str();
         let records = Link::to("/audit")
             .with("key", &self.key.reference)

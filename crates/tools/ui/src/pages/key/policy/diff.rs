@@ -1,7 +1,7 @@
 //! The lines in which two policies differ.
 
 use keyward_commands::diff::{Line, compare};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::html::Tone;
 use crate::pages::key::listing::row;
@@ -10,7 +10,7 @@ use crate::pages::key::listing::row;
 const CONTEXT: usize = 2;
 
 /// Shows the changed lines, and those around them.
-pub(super) fn diff(old: &str, new: &str) -> Markup {
+pub(super) fn diff(old: &str, new: &str) -> Html {
     let lines = compare(&Vec::from_iter(old.lines()), &Vec::from_iter(new.lines()));
     let is_shown = |index: usize| {
         let near = &lines[index.saturating_sub(CONTEXT)..lines.len().min(index + CONTEXT + 1)];

@@ -9,7 +9,7 @@ use keyward_model::Reason;
 use keyward_model::ground::Spot;
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_policy::{Policy, PolicyKind};
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actor::{Actor, May};
 use crate::html::{Tone, number, prose};
@@ -68,7 +68,7 @@ impl Finding {
         Some(Mark::new(self.lines.clone()?, self.tone(), self.text()))
     }
 
-    pub fn text(&self) -> Markup {
+    pub fn text(&self) -> Html {
         html! {
             (prose(&self.message))
             @if let Some(rule) = &self.rule { " " span.muted.nowrap { "(" (rule) ")" } }
@@ -158,7 +158,7 @@ impl Findings {
     }
 
     /// Lists the findings. Each links to its line in the editor.
-    pub fn list(&self) -> Markup {
+    pub fn list(&self) -> Html {
         html! {
             @for finding in &self.all {
                 div.notice.finding.(finding.tone().class()) role=[finding.is_error().then_some("alert")] {

@@ -2,7 +2,7 @@
 
 use keyward_model::Reason;
 use keyward_model::limits::POLICY_BYTES_MAX;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use super::PUT;
 use super::diff::diff;
@@ -72,7 +72,7 @@ pub(super) struct Form<'a> {
 }
 
 impl Form<'_> {
-    pub fn render(&self) -> Markup {
+    pub fn render(&self) -> Html {
         let Self { visit, key, draft, .. } = self;
         let limit = format!("JSON, at most {} bytes", number(POLICY_BYTES_MAX as u64));
         let text = html! {
@@ -115,7 +115,7 @@ impl Form<'_> {
         visit.form(&key.tab(Tab::Policy), content)
     }
 
-    fn checks(&self) -> Markup {
+    fn checks(&self) -> Html {
         html! {
             @if self.findings.all.is_empty() && self.draft.stored.is_ok() {
                 (notice(Tone::Good, "Lint finds no mistake in the saved text."))
@@ -132,7 +132,7 @@ impl Form<'_> {
         }
     }
 
-    fn approval_hint(&self) -> Markup {
+    fn approval_hint(&self) -> Html {
         html! {
             @if self.key.may(PUT) == May::WithApproval {
                 p.muted { "A second person must approve a change. Saving asks for that approval." }
@@ -140,7 +140,7 @@ impl Form<'_> {
         }
     }
 
-    fn review(&self, review: &Review<'_>) -> Markup {
+    fn review(&self, review: &Review<'_>) -> Html {
         let draft = &self.draft;
         html! {
             div.notice.info role="status" data-edited hidden {
@@ -181,7 +181,7 @@ impl Form<'_> {
         }
     }
 
-    fn save(&self, review: &Review<'_>, impact: Option<&Impact>) -> Markup {
+    fn save(&self, review: &Review<'_>, impact: Option<&Impact>) -> Html {
         let is_refused = review.failure.as_ref().is_some_and(|it| it.reason() == Reason::LocksOut);
         // An approval holds for the same call, and so for the same choice.
         let was_bypassed = review.failure.is_some() && !self.visit.field(BYPASS).is_empty();
@@ -218,11 +218,11 @@ impl Form<'_> {
     }
 }
 
-fn next_principals(marker: &str) -> Markup {
+fn next_principals(marker: &str) -> Html {
     html! { button.small name=(AFTER) value=(marker) { "Compare the next principals" } }
 }
 
-pub(crate) fn changed_lines(stored: &str, text: &str) -> Markup {
+pub(crate) fn changed_lines(stored: &str, text: &str) -> Html {
     let [old, new] = [stored, text].map(indented);
     html! {
         h3 { "Changed lines" }
@@ -234,7 +234,7 @@ pub(crate) fn changed_lines(stored: &str, text: &str) -> Markup {
     }
 }
 
-fn text_area(text: &str, marks: &[Mark]) -> Markup {
+fn text_area(text: &str, marks: &[Mark]) -> Html {
     let lines = text.split('\n').count();
     let rows = (lines + 1).clamp(LINES_MIN, LINES_MAX);
     html! {

@@ -4,7 +4,7 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::request_review::Assumers;
 use keyward_api::responses::{AccessChange, Preview};
 use keyward_commands::Request;
-use maud::{Markup, html};
+use maud::{Html, html};
 
 use crate::actor::Actor;
 use crate::html::{Tone, badge, notice, plural, principal, times};
@@ -99,7 +99,7 @@ impl Impact {
     }
 
     /// `go_on` says how to see the principals after a marker.
-    pub fn render(&self, visit: &Visit, key: &Key, go_on: impl Fn(&str) -> Markup) -> Markup {
+    pub fn render(&self, visit: &Visit, key: &Key, go_on: impl Fn(&str) -> Html) -> Html {
         let marker = self.rest.marker.as_deref();
         let is_whole = marker.is_none() && !self.is_later;
         let broken = self.changes.iter().filter(|it| used_losses(it).next().is_some()).count();
@@ -138,7 +138,7 @@ impl Impact {
     }
 }
 
-fn one(visit: &Visit, key: &Key, change: &AccessChange) -> Markup {
+fn one(visit: &Visit, key: &Key, change: &AccessChange) -> Html {
     let used: Vec<_> = used_losses(change).collect();
     let mut restricted = change.narrowed.iter().chain(change.changed.as_slice());
     let may_fail = restricted.any(|action| change.last_hours.contains_key(action));
@@ -166,7 +166,7 @@ fn one(visit: &Visit, key: &Key, change: &AccessChange) -> Markup {
 }
 
 /// Lists the callers that are affected like a role, because they can assume it.
-pub(crate) fn assumers(found: Option<&Assumers>) -> Markup {
+pub(crate) fn assumers(found: Option<&Assumers>) -> Html {
     html! {
         @if let Some(found) = found {
             @for name in &found.names { div.small { (principal(name, None)) " can assume this role." } }
@@ -175,7 +175,7 @@ pub(crate) fn assumers(found: Option<&Assumers>) -> Markup {
     }
 }
 
-fn chips(actions: &[Chip<'_>], tone: Tone) -> Markup {
+fn chips(actions: &[Chip<'_>], tone: Tone) -> Html {
     let chip = |&(action, is_conditional): &Chip<'_>| {
         html! {
             span.chip.(tone.class()) {
