@@ -74,7 +74,7 @@ fn print_parser_output(error: &clap::Error) -> ExitCode {
     }
     output::print_errors_as(Format::Json);
     let text = error.to_string();
-    let text = text.strip_prefix("error: ").unwrap_or(&text).trim();
+    let text = text.trim_prefix("error: ").trim();
     output::report(&Failure::usage(text)).into()
 }
 

@@ -68,7 +68,7 @@ impl Port {
             Some(("http", rest)) => (rest, false, Some(80)),
             Some(_) => return Err(SessionConfigError::Endpoint),
         };
-        let authority = authority.strip_suffix('/').unwrap_or(authority);
+        let authority = authority.trim_suffix('/');
         let with_port = default_port.map(|port| format!("{authority}:{port}"));
         let (host, port) = host_and_port(authority)
             .or_else(|| host_and_port(with_port.as_deref()?))

@@ -169,7 +169,7 @@ impl<'a> JsonObject<'a> {
     pub(crate) fn blob(&self, name: &str) -> Result<Vec<u8>, KmsError> {
         self.parse(name, "a base64 string", |json| {
             // Most clients escape nothing in base64, and then it needs no copy.
-            let unquoted = json.strip_prefix('"')?.strip_suffix('"')?;
+            let unquoted = json.strip_circumfix('"', '"')?;
             if !unquoted.contains('\\') {
                 return BASE64.decode(unquoted).ok();
             }

@@ -57,7 +57,7 @@ impl TokenFilter {
     #[must_use]
     pub fn matches(&self, token: Option<RecordedToken<'_>>) -> bool {
         let Some(token) = token else { return self.is_empty() };
-        let is_issuer = |url: &str| url.strip_prefix("https://").unwrap_or(url) == token.issuer;
+        let is_issuer = |url: &str| url.trim_prefix("https://") == token.issuer;
         self.issuer.as_deref().is_none_or(is_issuer)
             && self.subject.as_deref().is_none_or(|subject| subject == token.subject)
     }

@@ -114,20 +114,20 @@ pub fn is_unfinished(name: &str) -> bool {
 
 /// Returns true for a name that log shippers take for a segment's, but that no segment has.
 pub(crate) fn is_lookalike(name: &str) -> bool {
-    let name = name.strip_suffix(COMPRESSED).unwrap_or(name);
+    let name = name.trim_suffix(COMPRESSED);
     name.ends_with(SUFFIX) && first_in_name(name).is_none()
 }
 
 /// Returns the first sequence number from the name of a segment that is not compressed.
 pub fn first_in_name(name: &str) -> Option<u64> {
-    let digits = name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?;
+    let digits = name.strip_circumfix(PREFIX, SUFFIX)?;
     let is_number = digits.len() == NAME_DIGITS && digits.bytes().all(|byte| byte.is_ascii_digit());
     is_number.then(|| digits.parse().ok())?.filter(|first| *first > 0)
 }
 
 /// Returns the first sequence numbers of all segments among the file names, in ascending order.
 pub fn first_sequences(names: &[String]) -> Vec<u64> {
-    let names = names.iter().map(|name| name.strip_suffix(COMPRESSED).unwrap_or(name));
+    let names = names.iter().map(|name| name.trim_suffix(COMPRESSED));
     let mut firsts: Vec<u64> = names.filter_map(first_in_name).collect();
     firsts.sort_unstable();
     firsts.dedup();

@@ -123,6 +123,6 @@ impl<'a> SeedKey<'a> {
     /// Checks that the expanded key, if there is one, equals the result of `expand_seed`.
     pub fn check_expanded<T: AsRef<[u8]>>(&self, expand_seed: impl FnOnce() -> T) -> Result<()> {
         let matches = self.expanded.is_none_or(|key| key.ct_eq(expand_seed().as_ref()).into());
-        matches.then_some(()).ok_or(InvalidKeyMaterial)
+        matches.ok_or(InvalidKeyMaterial)
     }
 }

@@ -114,7 +114,7 @@ impl Key {
     /// Verifies an HMAC tag in constant time. A truncated tag is invalid.
     pub fn verify_mac(&self, algorithm: Algorithm, message: &[u8], mac: &[u8]) -> Result<()> {
         let expected = SecretBytes::new(self.mac(algorithm, message)?);
-        bool::from(expected.ct_eq(mac)).then_some(()).ok_or(CryptoError::InvalidMac)
+        bool::from(expected.ct_eq(mac)).ok_or(CryptoError::InvalidMac)
     }
 
     /// Returns the raw ECDH secret (the x coordinate). The peer's key must name the same curve.

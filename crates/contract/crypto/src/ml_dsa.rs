@@ -77,6 +77,6 @@ impl<P: MlDsaParams> PublicOperations for VerifyingKey<P> {
         } else {
             self.verify_with_context(input.message, CONTEXT, &signature)
         };
-        is_valid.then_some(()).ok_or(InvalidSignature)
+        is_valid.ok_or(InvalidSignature)
     }
 }

@@ -9,7 +9,7 @@ use crate::{Result, SecretBytes};
 
 /// Checks that keys of this spec support `algorithm` for `usage`.
 pub(crate) fn check_algorithm(spec: KeySpec, usage: KeyUsage, algorithm: Algorithm) -> Result<()> {
-    spec.algorithms(usage).contains(&algorithm).then_some(()).ok_or(UnsupportedAlgorithm)
+    spec.algorithms(usage).contains(&algorithm).ok_or(UnsupportedAlgorithm)
 }
 
 /// The operations of a private key or an HMAC key. Callers run [`check_algorithm`] first.

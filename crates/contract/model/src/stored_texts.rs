@@ -19,7 +19,7 @@ pub fn reason<'a>(code: &str, message: &'a str) -> (Reason, Option<&'a str>) {
     use Reason as R;
     let (begins, has, ends) =
         (|it| message.starts_with(it), |it| message.contains(it), |it| message.ends_with(it));
-    let reason = match code.strip_suffix("Exception").unwrap_or(code) {
+    let reason = match code.trim_suffix("Exception") {
         "AccessDenied"
             if begins("this Region does not know the invitation")
                 || begins("the invitation has expired")
@@ -131,7 +131,7 @@ pub fn ground(finding: &str) -> Ground {
     if let Some((_, part)) = starts.into_iter().find(|(start, _)| finding.starts_with(start)) {
         return part.into();
     }
-    if let Some(label) = finding.strip_prefix("Allowed by ").and_then(|it| it.strip_suffix('.')) {
+    if let Some(label) = finding.strip_circumfix("Allowed by ", '.') {
         return Ground { label: label.into(), ..Part::Allows.into() };
     }
     let verbs = [

@@ -105,7 +105,7 @@ impl HttpsUrl {
 }
 
 fn is_dns_name(host: &str) -> bool {
-    let host = host.strip_suffix('.').unwrap_or(host);
+    let host = host.trim_suffix('.');
     let is_label = |label: &str| {
         (1..=63).contains(&label.len())
             && label.bytes().all(|b| b.is_ascii_alphanumeric() || b == b'-' || b == b'_')
@@ -173,7 +173,7 @@ impl Issuer {
     /// Returns where the issuer serves its discovery document.
     #[must_use]
     pub fn discovery_url(&self) -> HttpsUrl {
-        let base = self.0.strip_suffix('/').unwrap_or(&self.0);
+        let base = self.0.trim_suffix('/');
         HttpsUrl::parse(&format!("{base}/.well-known/openid-configuration"))
             .expect("an issuer's URL stays valid with a longer path")
     }

@@ -118,7 +118,7 @@ impl PrincipalName {
     /// Parses an account id, or the ARN of an account, user, role or role session.
     #[must_use]
     pub fn parse_aws(text: &str) -> Option<Self> {
-        let of_sts = || text.strip_prefix("arn:aws:sts::")?.strip_suffix(":root")?.parse().ok();
+        let of_sts = || text.strip_circumfix("arn:aws:sts::", ":root")?.parse().ok();
         if let Some(account) = text.parse().ok().or_else(|| root_account(text)).or_else(of_sts) {
             return Some(Self::Account(account));
         }
@@ -205,7 +205,7 @@ fn is_name(text: &str) -> bool {
 
 /// Parses `arn:aws:iam::<account>:root`.
 pub(crate) fn root_account(arn: &str) -> Option<AccountId> {
-    arn.strip_prefix("arn:aws:iam::")?.strip_suffix(":root")?.parse().ok()
+    arn.strip_circumfix("arn:aws:iam::", ":root")?.parse().ok()
 }
 
 /// One occurrence of a principal in a document.

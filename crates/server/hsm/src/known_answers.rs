@@ -28,8 +28,8 @@ pub(crate) fn test_primitives(crypto: &dyn CryptoProvider) -> Result<(), &'stati
             && crypto.aes_256_gcm_open(&key, &nonce, b"aad", &mut data, &tag).is_ok()
             && data == MESSAGE
     });
-    has_gcm.then_some(()).ok_or("AES-256-GCM")?;
+    has_gcm.ok_or("AES-256-GCM")?;
     crypto.hmac_sha256(&key, &[&MESSAGE], &mut mac);
-    (hex::encode(mac) == HMAC).then_some(()).ok_or("HMAC-SHA-256")?;
-    (hex::encode(crypto.sha256(&[&MESSAGE])) == SHA).then_some(()).ok_or("SHA-256")
+    (hex::encode(mac) == HMAC).ok_or("HMAC-SHA-256")?;
+    (hex::encode(crypto.sha256(&[&MESSAGE])) == SHA).ok_or("SHA-256")
 }

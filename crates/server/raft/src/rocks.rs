@@ -271,7 +271,7 @@ fn read_current(directory: &Path) -> io::Result<String> {
         }
         Err(error) => return Err(error),
     };
-    let known = name.strip_suffix(INCOMPLETE).unwrap_or(&name);
+    let known = name.trim_suffix(INCOMPLETE);
     let number = known.strip_prefix("db-").and_then(|number| number.parse::<u64>().ok());
     if number.is_none() || (known == name && !directory.join(known).is_dir()) {
         return Err(invalid("is damaged, or names a directory that does not exist"));

@@ -99,7 +99,7 @@ fn client_address(headers: &HeaderMap, trusted: &Networks) -> Result<Option<IpAd
 /// Some proxies add a port, or put an IPv6 address in brackets.
 fn parse_address(element: &[u8]) -> Option<IpAddr> {
     let text = std::str::from_utf8(element).ok()?;
-    let bare = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(text);
+    let bare = text.strip_circumfix('[', ']').unwrap_or(text);
     let address = bare.parse().or_else(|_| text.parse::<SocketAddr>().map(|both| both.ip()));
     address.ok().map(|address: IpAddr| address.to_canonical())
 }

@@ -85,7 +85,7 @@ impl Proxy {
             entry.is_empty()
                 || entry.parse::<IpNet>().is_ok()
                 || entry.parse::<IpAddr>().is_ok()
-                || DnsName::try_from(entry.strip_prefix('.').unwrap_or(entry)).is_ok()
+                || DnsName::try_from(entry.trim_prefix('.')).is_ok()
         };
         if let Some(index) = exceptions.split(',').position(|entry| !is_valid(entry.trim())) {
             return Err(ProxyError::Exception(index + 1));

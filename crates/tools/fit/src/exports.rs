@@ -68,7 +68,7 @@ fn member(name: &str) -> Option<&'static str> {
 
 /// Returns where in an event a column belongs, such as `userIdentity.arn`.
 pub(crate) fn path(column: &str) -> Option<Vec<&'static str>> {
-    let column = column.strip_prefix("detail.").unwrap_or(column);
+    let column = column.trim_prefix("detail.");
     let mut path: Vec<_> = column.split('.').map(member).collect::<Option<_>>()?;
     // A query names a column after the last part of its expression.
     match path[0] {

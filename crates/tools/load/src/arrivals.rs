@@ -81,7 +81,7 @@ impl Schedule {
             };
             let (from, to) = rates.split_once("..").unwrap_or((rates, rates));
             let rate = |text: &str| -> Result<f64, PlanError> {
-                let number = text.strip_suffix("/s").unwrap_or(text);
+                let number = text.trim_suffix("/s");
                 let rate: f64 = number.trim().parse().map_err(|_| wrong(part))?;
                 if rate.is_finite() && (0.0..=RATE_MAX).contains(&rate) {
                     return Ok(rate);

@@ -34,7 +34,7 @@ impl Threshold {
     /// Parses a threshold.
     pub fn parse(text: &str) -> Result<Self, PlanError> {
         let (name, limit) = text.split_once('<').unwrap_or_default();
-        let percent = || parse_percent(limit.strip_prefix('=').unwrap_or(limit));
+        let percent = || parse_percent(limit.trim_prefix('='));
         let (figure, limit) = match name.trim() {
             "throttled" => (Figure::Throttled, percent()?),
             "errors" => (Figure::Errors, percent()?),

@@ -40,7 +40,7 @@ pub fn split_source(header: &str) -> S3Result<(String, String)> {
     let (path, query) = header.split_once('?').unwrap_or((header, "versionId=null"));
     let invalid = |rule: &str| s3_error!(InvalidArgument, "{COPY_SOURCE} must be {rule}.");
     let path = decode(path).ok_or_else(|| invalid(ENCODING_RULE))?;
-    let path = path.strip_prefix('/').unwrap_or(&path);
+    let path = path.trim_prefix('/');
     let version = query.strip_prefix("versionId=");
     let version = version.ok_or_else(|| invalid("URL-encoded. Write ? as %3F"))?;
     if version != NULL_VERSION || path.starts_with("arn:") {

@@ -172,10 +172,7 @@ impl Server {
 
 impl Observed for Server {
     async fn readiness(&self) -> Result<(), String> {
-        self.is_healthy
-            .load(Ordering::Relaxed)
-            .then_some(())
-            .ok_or_else(|| "Unavailable".to_owned())
+        self.is_healthy.load(Ordering::Relaxed).ok_or_else(|| "Unavailable".to_owned())
     }
 
     fn metrics(&self) -> String {

@@ -69,7 +69,7 @@ fn is_own_host(host: &str, address: SocketAddr, reach: Reach) -> bool {
         Some((name, port)) if !port.ends_with(']') => (name, port),
         _ => (host, "80"),
     };
-    let bare = name.strip_prefix('[').and_then(|it| it.strip_suffix(']')).unwrap_or(name);
+    let bare = name.strip_circumfix('[', ']').unwrap_or(name);
     let port = port.parse::<u16>().ok().filter(|number| number.to_string() == port);
     (name == "localhost" || bare.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback()))
         && port.is_some_and(|port| reach == Reach::PublishedPort || port == address.port())

@@ -44,7 +44,7 @@ impl<'t> Operator<'t> {
             Some(("ForAnyValue", rest)) => (Some(SetQualifier::ForAnyValue), rest),
             _ => (None, name),
         };
-        let base = rest.strip_suffix("IfExists").unwrap_or(rest);
+        let base = rest.trim_suffix("IfExists");
         let family = match base {
             "StringEquals" | "StringNotEquals" => {
                 Family::String { has_wildcards: false, ignores_case: false }

@@ -87,9 +87,7 @@ fn push_literal(segment: &mut Vec<Piece>, character: char) {
 /// Parses the text between `${` and `}`.
 fn variable(body: &str) -> Option<Piece> {
     let (name, default) = match body.split_once(',') {
-        Some((name, quoted)) => {
-            (name, Some(quoted.trim().strip_prefix('\'')?.strip_suffix('\'')?.into()))
-        }
+        Some((name, quoted)) => (name, Some(quoted.trim().strip_circumfix('\'', '\'')?.into())),
         None => (body, None),
     };
     let key = ConditionKey::parse(name.trim()).filter(|_| !name.contains("${"))?;

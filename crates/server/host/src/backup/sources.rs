@@ -45,7 +45,7 @@ impl StoreSource {
             Some(manifest) => manifest.region_id == region_id,
             None => snapshots.is_empty() || snapshots.iter().any(|it| it.object.is_of(region_id)),
         };
-        is_own.then_some(()).ok_or_else(|| {
+        is_own.ok_or_else(|| {
             let store = self.store.url("");
             Failure::new(format!(
                 "{store} has the backups of another Region than the other sources"

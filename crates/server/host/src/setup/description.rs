@@ -83,7 +83,7 @@ fn is_host(text: &str) -> bool {
             && !label.starts_with('-')
             && label.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'-')
     };
-    let name = text.strip_suffix('.').unwrap_or(text);
+    let name = text.trim_suffix('.');
     let is_number = name.bytes().all(|byte| byte.is_ascii_digit() || byte == b'.');
     text.parse::<IpAddr>().is_ok()
         || (name.len() <= 240 && !is_number && name.split('.').all(is_label))

@@ -81,9 +81,7 @@ impl Plan {
     pub fn path(&self, path: impl AsRef<Path>) -> PathBuf {
         let path = path.as_ref();
         match &self.into {
-            Some(into) if !path.starts_with(into) => {
-                into.join(path.strip_prefix("/").unwrap_or(path))
-            }
+            Some(into) if !path.starts_with(into) => into.join(path.trim_prefix("/")),
             _ => path.to_owned(),
         }
     }

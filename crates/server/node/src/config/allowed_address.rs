@@ -106,7 +106,7 @@ impl std::str::FromStr for AllowedAddress {
         if host == "public" {
             return Ok(Self { network: None, port });
         }
-        let host = host.strip_prefix('[').and_then(|rest| rest.strip_suffix(']')).unwrap_or(host);
+        let host = host.strip_circumfix('[', ']').unwrap_or(host);
         let network = host.parse::<IpAddr>().map(IpNet::from).or_else(|_| host.parse::<IpNet>());
         // The parser of networks reads 010 as 10, and other programs read it as 8.
         let address = host.split('/').next().and_then(|address| address.parse::<IpAddr>().ok());

@@ -52,7 +52,7 @@ fn replaces_file(path: &Path, variables: &[Variable]) -> bool {
 
 /// Adds the variable to serde's error about a missing setting.
 fn advice(document: &DeTable<'_>, why: &str) -> Option<String> {
-    let key = why.strip_prefix("missing field `")?.strip_suffix('`')?;
+    let key = why.strip_circumfix("missing field `", '`')?;
     let section = document.iter().find_map(|(name, settings)| {
         let name = &**name.get_ref();
         (variables::objection(Some(name), settings.get_ref().as_table()?)? == why).then_some(name)

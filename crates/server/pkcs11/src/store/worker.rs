@@ -107,8 +107,7 @@ impl Worker<'_> {
     /// without an error.
     pub(super) fn check_login(&self) -> Result<()> {
         self.checked(self.login.slot.token_info())?;
-        let logged_in =
-            is_logged_in(self.session).and_then(|is| is.then_some(()).ok_or_else(logged_out));
+        let logged_in = is_logged_in(self.session).and_then(|is| is.ok_or_else(logged_out));
         logged_in.map_err(|error| self.noted(error))
     }
 

@@ -195,5 +195,5 @@ fn exercise(hsm: &Hsm, unsealed: &BackingKey, key_type: KeyType) -> Result<(), C
             tested => tested.map(|_| true)?,
         }
     };
-    agrees.then_some(()).ok_or_else(|| "an operation and its inverse disagree".into())
+    agrees.ok_or_else(|| "an operation and its inverse disagree".into())
 }

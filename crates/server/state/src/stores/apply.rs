@@ -19,7 +19,7 @@ use crate::tx::Tx;
 /// Returns the URI of a proxy, in a form in which equal ones are equal.
 fn proxy_uri(backend: &StoreBackend) -> Option<String> {
     let StoreBackend::Proxy { endpoint, path, .. } = backend else { return None };
-    let endpoint = endpoint.strip_suffix(":443").unwrap_or(endpoint);
+    let endpoint = endpoint.trim_suffix(":443");
     Some(endpoint.to_ascii_lowercase() + path)
 }
 

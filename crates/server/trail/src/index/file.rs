@@ -96,9 +96,8 @@ pub(crate) fn update_files(trail: &TrailInner, names: &[String]) {
     let all = trail.indexes.lock().clone();
     all.iter().for_each(|(bounds, index)| save(trail, *bounds, index));
     let segments = segment::first_sequences(names);
-    let indexed = names
-        .iter()
-        .filter_map(|name| name.strip_prefix(PREFIX)?.strip_suffix(SUFFIX)?.parse().ok());
+    let indexed =
+        names.iter().filter_map(|name| name.strip_circumfix(PREFIX, SUFFIX)?.parse().ok());
     for first in indexed.filter(|first| segments.binary_search(first).is_err()) {
         // The next round tries again.
         let _ = trail.files.remove(&path(trail, first));

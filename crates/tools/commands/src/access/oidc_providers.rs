@@ -180,7 +180,7 @@ impl Change {
 
 impl Provider {
     async fn arn(&self, actions: &Actions) -> Result<String, Failure> {
-        let name = self.provider.strip_prefix("https://").unwrap_or(&self.provider);
+        let name = self.provider.trim_prefix("https://");
         actions.arn("oidc-provider", name).await
     }
 

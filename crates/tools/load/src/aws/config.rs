@@ -130,7 +130,7 @@ impl Credentials {
 fn check_name(what: &'static str, name: &str) -> Result<(), AwsConfigError> {
     let is_plain = |byte: u8| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte);
     let is_valid = (1..=NAME_BYTES_MAX).contains(&name.len()) && name.bytes().all(is_plain);
-    is_valid.then_some(()).ok_or(AwsConfigError::Name(what))
+    is_valid.ok_or(AwsConfigError::Name(what))
 }
 
 /// The settings of a client.

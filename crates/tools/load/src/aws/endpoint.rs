@@ -36,7 +36,7 @@ impl Endpoint {
             Some((scheme @ "http", rest)) => (scheme, rest, 80),
             _ => return Err(Url("has no known scheme")),
         };
-        let rest = rest.strip_suffix('/').unwrap_or(rest);
+        let rest = rest.trim_suffix('/');
         if rest.contains('@') {
             return Err(Url("has a user name or a password"));
         }

@@ -239,7 +239,7 @@ pub(crate) async fn enable_rotation(
 /// Adds `alias/` to a typed name that lacks it.
 pub(crate) fn alias_name(typed: &str) -> String {
     let typed = typed.trim();
-    format!("alias/{}", typed.strip_prefix("alias/").unwrap_or(typed))
+    format!("alias/{}", typed.trim_prefix("alias/"))
 }
 
 pub(crate) fn days(typed: &str, what: &str, allowed: RangeInclusive<i32>) -> Result<i32, Problem> {
