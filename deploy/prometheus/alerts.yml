@@ -17,8 +17,7 @@ groups:
         if they are lost for good.
       manual: operate/emergencies.md#the-majority-is-lost
   - alert: KeywardRegionNotServing
-    expr: count by (kms_region) (up{kms_region!=""}) unless on (kms_region) (keyward_serving or keyward_lease_serving)
-      == 1
+    expr: count by (kms_region) (up{kms_region!=""}) unless on (kms_region) keyward_serving == 1
     for: 1m
     labels:
       severity: critical
@@ -38,7 +37,7 @@ groups:
         If it is lost, run `keyward cluster remove`, and join a new node.'
       manual: operate/nodes.md#replace
   - alert: KeywardNodeNotServing
-    expr: (keyward_serving or keyward_lease_serving) == 0
+    expr: keyward_serving == 0
     for: 4m
     labels:
       severity: critical

@@ -12,15 +12,11 @@ tests:
         values: 0x60
       - series: keyward_serving{kms_region="bad", instance="n1"}
         values: 0x60
-      - series: keyward_lease_serving{kms_region="bad", instance="n1"}
-        values: 1x60
       - series: up{kms_region="good", instance="n1"}
         values: 1x60
       - series: up{kms_region="good", instance="n2"}
         values: 0x60
       - series: keyward_serving{kms_region="good", instance="n1"}
-        values: 1x60
-      - series: keyward_lease_serving{kms_region="good", instance="n1"}
         values: 1x60
     promql_expr_test:
       - expr: group(ALERTS{alertname="KeywardRegionNotServing", alertstate="firing", kms_region="bad"})
@@ -35,11 +31,7 @@ tests:
     input_series:
       - series: keyward_serving{kms_region="bad", instance="n1"}
         values: 0x60
-      - series: keyward_lease_serving{kms_region="bad", instance="n1"}
-        values: 1x60
       - series: keyward_serving{kms_region="good", instance="n1"}
-        values: 0x2 1x60
-      - series: keyward_lease_serving{kms_region="good", instance="n1"}
         values: 0x2 1x60
     promql_expr_test:
       - expr: group(ALERTS{alertname="KeywardNodeNotServing", alertstate="firing", kms_region="bad"})

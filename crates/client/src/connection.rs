@@ -107,8 +107,8 @@ pub enum Retry {
     /// For reads and data plane calls: the client retries on another node.
     Safe,
     /// For changes: the client retries if the request was certainly not sent. A call of the key
-    /// service or of an action is also retried if the Region recognizes retries, and so makes the
-    /// change only once.
+    /// service or of an action is retried in any case, because the Region recognizes the retry, and
+    /// makes the change only once.
     IfUnsent,
 }
 

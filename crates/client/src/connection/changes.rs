@@ -1,13 +1,10 @@
 //! Retries of changes whose outcome is unknown (`docs/decisions/0023-safe-retries.md`).
 
-use std::collections::BTreeMap;
 use std::future::Future;
 use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
-use keyward_model::limits::{INVOCATION_ID_HEADER, RETRY_WINDOW_HEADER, RETRY_WINDOW_MS};
-use keyward_proto::v1;
-use keyward_proto::v1::access_service_client::AccessServiceClient;
+use keyward_model::limits::{INVOCATION_ID_HEADER, RETRY_WINDOW_MS};
 use tonic::metadata::AsciiMetadataValue;
 use tonic::transport::Channel;
 use tonic::{Request, Response, Status};
@@ -54,7 +51,7 @@ impl Client {
             result => return result,
         };
         let in_time = || RealEnv.boot_now() + self.timeout / 10 < end;
-        if !in_time() || !self.has_safe_retries().await {
+        if !in_time() {
             return Err(first);
         }
         let retried = self.with_failover(Retry::Safe, |node| {
@@ -67,17 +64,6 @@ impl Client {
             }
         });
         retried.await.map_err(|last| after_unknown_outcome(first, last))
-    }
-
-    /// Asks whether the Region recognizes retries. One of an earlier version would ignore the id.
-    async fn has_safe_retries(&self) -> bool {
-        let action = "GetCallerIdentity".to_owned();
-        let request = v1::CallActionRequest { action, parameters: BTreeMap::new() };
-        let call = |channel, request| async move {
-            let response = AccessServiceClient::new(channel).call_action(request).await?;
-            Ok(Response::new(response.metadata().contains_key(RETRY_WINDOW_HEADER)))
-        };
-        self.run(Retry::Safe, request, call).await.unwrap_or(false)
     }
 }
 

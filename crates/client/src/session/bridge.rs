@@ -15,7 +15,7 @@ use hyper::server::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use keyward_api::actions::Action;
 use keyward_env::{Env, RealEnv};
-use keyward_model::limits::{INVOCATION_ID_HEADER, RETRY_WINDOW_HEADER};
+use keyward_model::limits::INVOCATION_ID_HEADER;
 use keyward_proto::v1;
 use keyward_sigv4::canonical_query;
 use prost::Message;
@@ -90,18 +90,13 @@ impl Session {
         }
         keys.sign(service, &mut head, &body)?;
         let reply = port.send(head, body).await?;
-        let mut response = respond(&match operation {
+        respond(&match operation {
             Some(_) => reply.body,
             None => {
                 let json = String::from_utf8(reply.body.into()).map_err(internal)?;
                 v1::CallActionResponse { json }.encode_to_vec().into()
             }
-        })?;
-        // A node speaks only for its own Region, also if it has forwarded the request.
-        if let Some(window) = reply.retry_window.filter(|_| reply.region == keys.region) {
-            response.headers_mut().insert(RETRY_WINDOW_HEADER, window);
-        }
-        Ok(response)
+        })
     }
 }
 

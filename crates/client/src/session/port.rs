@@ -9,7 +9,7 @@ use http::request::Parts;
 use http::{HeaderValue, Request};
 use keyward_input::{Input, Kind};
 use keyward_model::describe;
-use keyward_model::limits::{ENCODING_HEADER, REGION_HEADER, RETRY_WINDOW_HEADER};
+use keyward_model::limits::{ENCODING_HEADER, REGION_HEADER};
 use keyward_outgoing::{
     BodyError, Client, Limits, Reach, SendError, Server, Trust, is_untrusted, tls_error,
 };
@@ -45,7 +45,6 @@ pub(super) struct Reply {
     pub(super) region: String,
     /// The node's time, in seconds.
     pub(super) date: Option<i64>,
-    pub(super) retry_window: Option<HeaderValue>,
 }
 
 /// Returns the TLS settings that trust only the authorities in `pem`.
@@ -149,7 +148,6 @@ async fn read(response: &mut keyward_outgoing::Reply) -> Result<Reply, Status> {
         body: body.into(),
         region: region.to_owned(),
         date: text(DATE.as_str()).and_then(keyward_sigv4::parse_http_date),
-        retry_window: head.headers.get(RETRY_WINDOW_HEADER).cloned(),
     })
 }
 

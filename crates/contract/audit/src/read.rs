@@ -95,7 +95,7 @@ pub struct Filter {
     pub limit: Option<usize>,
     /// The order of the records.
     pub order: Order,
-    /// The issuer and the subject. Earlier releases lack it, so nodes send it beside the filter.
+    /// The issuer and the subject. Nodes send it beside the filter, whose encoding lacks it.
     #[serde(skip)]
     pub token: TokenFilter,
     /// Makes a page have the events that this account may read, instead of records. Nodes send it beside the filter too.

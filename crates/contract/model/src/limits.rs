@@ -124,8 +124,8 @@ pub const RECEIPT_BYTES_PER_ACCOUNT_MIN: u64 = 1 << 20;
 pub const INVOCATION_ID_HEADER: &str = "amz-sdk-invocation-id";
 /// The header in which a response to an operator or a backup job lists the addresses of the members.
 pub const MEMBERS_HEADER: &str = "keyward-members";
-/// The header of gRPC responses to actions that has the window for retries, in seconds. A Region
-/// that does not recognize retries omits it.
+/// The header of gRPC responses to actions that has the window for retries, in seconds. The client
+/// of 0.20.0 retries a change only if it sees this.
 pub const RETRY_WINDOW_HEADER: &str = "keyward-retry-window";
 /// The header with which a request to the AWS port asks for the messages of gRPC.
 pub const ENCODING_HEADER: &str = "keyward-encoding";

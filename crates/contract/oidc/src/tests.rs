@@ -134,9 +134,6 @@ fn a_url_gives_the_parts_of_a_request() {
     assert_eq!(url.path_and_query(), "/a@b?c=d");
     let url = parse("https://a.example?b");
     assert_eq!((url.host(), url.port(), &*url.path_and_query()), ("a.example", 443, "/?b"));
-    assert!(url.same_origin(&parse("https://A.example:443/c")));
-    assert!(!url.same_origin(&parse("https://a.example:444")));
-    assert!(!url.same_origin(&parse("https://b.example")));
     let long = format!("https://a/{}", "a".repeat(2048));
     assert_eq!(HttpsUrl::parse(&long), Err(UrlError::TooLong(2048)));
 }
@@ -472,7 +469,8 @@ fn fuzz_urls() {
     fuzz_with(Replay::edits(30_000), &samples, |bytes| {
         let text = String::from_utf8_lossy(bytes);
         if let Ok(issuer) = Issuer::parse(&text) {
-            assert!(issuer.discovery_url().same_origin(&HttpsUrl::parse(&text).unwrap()));
+            let (found, url) = (issuer.discovery_url(), HttpsUrl::parse(&text).unwrap());
+            assert!(found.port() == url.port() && found.host().eq_ignore_ascii_case(url.host()));
             assert_eq!(Issuer::from_name(issuer.name()), Ok(issuer));
         }
         let Ok(url) = HttpsUrl::parse(&text) else { return false };

@@ -96,12 +96,6 @@ impl HttpsUrl {
         let rest = &self.text[self.path..];
         if rest.starts_with('/') { rest.into() } else { format!("/{rest}").into() }
     }
-
-    /// Returns whether both URLs have the same host and port.
-    #[must_use]
-    pub fn same_origin(&self, other: &Self) -> bool {
-        self.port == other.port && self.host().eq_ignore_ascii_case(other.host())
-    }
 }
 
 fn is_dns_name(host: &str) -> bool {

@@ -153,7 +153,7 @@ pub struct Cluster {
 }
 
 /// Calls `Node::start` and boxes the future while the environment is still generic. With a concrete
-/// environment, rustc 1.95 fails to prove that the future is `Send` (rust-lang/rust#100013).
+/// environment, rustc fails to prove that the future is `Send` (rust-lang/rust#100013).
 fn start_node<E: keyward_raft::NodeEnv>(
     config: NodeConfig,
     env: E,

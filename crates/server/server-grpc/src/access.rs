@@ -43,7 +43,6 @@ impl AccessService for AccessServiceHandler {
         };
         let result = result.map(|response| v1::CallActionResponse { json: response.0.to_string() });
         let mut response = respond(result, trace.request_id)?;
-        // A client asks for this before it retries a change.
         response.metadata_mut().insert(RETRY_WINDOW_HEADER, (RETRY_WINDOW_MS / 1000).into());
         Ok(response)
     }

@@ -26,9 +26,7 @@ fn of_members(
     members: &[Member],
     backup: Table,
 ) -> Result<Description, Failure> {
-    let member = members::with_strongest_root(members).ok_or_else(|| {
-        Failure::new("no node reports its settings").next("upgrade the nodes to 0.20.0 or later")
-    })?;
+    let member = members::with_strongest_root(members);
     let addresses = Vec::from_iter(status.nodes.iter().filter_map(|it| host_and_port(&it.address)));
     if addresses.iter().any(|(_, port)| *port != addresses[0].1) {
         return Err(Failure::new("the nodes have different ports, which a description cannot say")

@@ -116,8 +116,7 @@ async fn with_region(
         .next(format!("correct `region` or `nodes` in {DESCRIPTION}")));
     }
     let admitted = client.call(v1::ListRootsRequest {}).await?.admitted_kinds;
-    let today =
-        members::today(described, &members::ask(&connect, &status).await?, &status, &admitted);
+    let today = members::today(described, &members::ask(&connect, &status).await?, &admitted);
     let addresses = described.node_addresses();
     let nodes = || described.nodes.iter().zip(&addresses);
     let has = |node: &v1::NodeStatus, address: &str| node.address.eq_ignore_ascii_case(address);

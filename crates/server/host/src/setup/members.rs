@@ -3,6 +3,7 @@
 use futures_util::future::join_all;
 use keyward_client::{Client, ClientConfig, host_and_port};
 use keyward_commands::cluster_health::fetch_status;
+use keyward_model::root_kinds::strength;
 use keyward_proto::v1;
 use keyward_terminal::{ConnectArgs, Failure};
 use toml::{Table, Value};
@@ -17,7 +18,6 @@ pub struct Member {
 }
 
 impl Member {
-    /// `None` for a node of an earlier release.
     fn of(status: &v1::ClusterStatusResponse) -> Option<Self> {
         let settings = settings::flatten(&status.settings.parse().ok()?);
         let address = settings.get("node.advertise").or(settings.get("node.listen"))?.as_str()?;
@@ -63,6 +63,7 @@ impl Member {
 }
 
 /// Asks each member that is up. Behind a balancer, this machine may reach only the one that gave the `status`.
+/// Returns at least one.
 pub async fn ask(
     connect: &ConnectArgs,
     status: &v1::ClusterStatusResponse,
@@ -76,11 +77,16 @@ pub async fn ask(
     };
     let asked = join_all(status.nodes.iter().filter(|node| node.reachable).map(of_node)).await;
     let members = Vec::from_iter(asked.into_iter().flatten());
-    Ok(if members.is_empty() { Vec::from_iter(Member::of(status)) } else { members })
+    if !members.is_empty() {
+        return Ok(members);
+    }
+    Member::of(status).map(|it| vec![it]).ok_or_else(|| {
+        Failure::new("no node reports its settings").next("upgrade the nodes to 0.20.0 or later")
+    })
 }
 
-pub fn with_strongest_root(members: &[Member]) -> Option<&Member> {
-    members.iter().rev().max_by_key(|it| keyward_model::root_kinds::strength(it.provider()))
+pub fn with_strongest_root(members: &[Member]) -> &Member {
+    members.iter().rev().max_by_key(|it| strength(it.provider())).expect("`ask` returns a member")
 }
 
 /// Returns the settings on which all members agree against the description, and the names of those on which they differ.
@@ -117,7 +123,6 @@ pub struct Today {
 pub fn today(
     described: &Description,
     members: &[Member],
-    status: &v1::ClusterStatusResponse,
     admitted: &[String],
 ) -> Result<Today, Failure> {
     let (agreed, _) = own_settings(members, described)?;
@@ -128,46 +133,27 @@ pub fn today(
     let mut description = Description { settings: settings::nest(all), ..described.clone() };
     let is_admitted = |kind: &str| admitted.is_empty() || admitted.iter().any(|it| it == kind);
     let kind = described.provider();
-    if let Some(best) = with_strongest_root(members) {
-        let has_it = |it: &Member| {
-            it.root().iter().all(|(key, value)| {
-                let own = settings::effective(described, &it.host)
-                    .ok()
-                    .and_then(|mut all| all.remove(&format!("root.{key}")));
-                own == Some(settings::replaced(value, HOST, &it.host))
-            })
-        };
-        let stays = match best.provider() == kind {
-            true => members.iter().any(has_it),
-            false => {
-                keyward_model::root_kinds::strength(kind)
-                    >= keyward_model::root_kinds::strength(best.provider())
-                    && is_admitted(kind)
-            }
-        };
-        if !stays {
-            description.root = best.root();
-            differences.push(format!("root = {}", Value::Table(best.root())));
-        }
-    }
-    // Nodes of earlier releases report only the ids of their roots.
-    let of_node = |node: &v1::NodeStatus| {
-        node.root_ids
-            .iter()
-            .filter_map(|id| Some(keyward_model::root_kinds::strength(id.split_once(':')?.0)))
-            .min()
+    let best = with_strongest_root(members);
+    let has_it = |it: &Member| {
+        it.root().iter().all(|(key, value)| {
+            let own = settings::effective(described, &it.host)
+                .ok()
+                .and_then(|mut all| all.remove(&format!("root.{key}")));
+            own == Some(settings::replaced(value, HOST, &it.host))
+        })
     };
-    let (needed, kind) = (status.nodes.iter().filter_map(of_node).max(), description.provider());
-    let is_weaker = members.is_empty()
-        && needed.is_some_and(|it| it > keyward_model::root_kinds::strength(kind));
-    if is_weaker || !is_admitted(kind) {
-        let why = if is_weaker {
-            "the members have stronger ones"
-        } else {
-            "the Region does not admit that kind"
-        };
+    let stays = match best.provider() == kind {
+        true => members.iter().any(has_it),
+        false => strength(kind) >= strength(best.provider()) && is_admitted(kind),
+    };
+    if !stays {
+        description.root = best.root();
+        differences.push(format!("root = {}", Value::Table(best.root())));
+    }
+    let kind = description.provider();
+    if !is_admitted(kind) {
         return Err(Failure::new(format!(
-            "a new node would get a root of the kind {kind}, but {why}"
+            "a new node would get a root of the kind {kind}, but the Region does not admit that kind"
         ))
         .next("correct [root] in region.toml: `keyward root list` shows what the members have"));
     }

@@ -2,9 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use keyward_audit::{
-    ChainHead, CommittedHeads, Filter, Order, RecordedToken, TokenFilter, Verification,
-};
+use keyward_audit::{ChainHead, CommittedHeads, Filter, Order, Verification};
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Region, Timestamp};
@@ -119,14 +117,12 @@ pub struct NodeRecords {
     /// Why records may be missing.
     pub problems: BTreeSet<String>,
     next: Option<v1::QueryAuditTrailRequest>,
-    /// A node of an earlier release ignores these criteria.
-    token: TokenFilter,
 }
 
 impl NodeRecords {
     pub fn new(node: NodeId, filter: Filter) -> Self {
-        let (token, next) = (filter.token.clone(), Some(query_request(node, filter)));
-        Self { node, page: VecDeque::new(), problems: BTreeSet::new(), next, token }
+        let next = Some(query_request(node, filter));
+        Self { node, page: VecDeque::new(), problems: BTreeSet::new(), next }
     }
 
     pub fn needs_page(&self) -> bool {
@@ -142,13 +138,6 @@ impl NodeRecords {
             match call.await {
                 Ok(response) => {
                     self.page = response.records.into();
-                    if !self.token.is_empty() {
-                        self.page.retain(|record| {
-                            let record: serde_json::Value =
-                                serde_json::from_str(&record.json).unwrap_or_default();
-                            self.token.matches(RecordedToken::of(&record["userIdentity"]))
-                        });
-                    }
                     let damage = response.damage.iter();
                     self.problems.extend(damage.map(|why| about_node(self.node, why)));
                     let sequences = response.remaining;

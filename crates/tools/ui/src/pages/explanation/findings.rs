@@ -53,18 +53,12 @@ pub(crate) struct Finding<'a> {
 }
 
 pub(crate) fn simulated(answer: &Simulated) -> Vec<Finding<'_>> {
-    let mut grounds = answer.grounds.iter().cloned();
-    let texts = answer.findings.iter();
-    texts
-        .map(|text| Finding {
-            text,
-            ground: grounds.next().unwrap_or_else(|| stored_texts::ground(text)),
-        })
-        .collect()
+    let findings = answer.findings.iter().zip(answer.grounds.iter().cloned());
+    findings.map(|(text, ground)| Finding { text, ground }).collect()
 }
 
 /// Returns the findings of a record, without the error's message. One that a simulation has made just `now`
-/// means the same, and says more. A node of an earlier release sends only sentences.
+/// means the same, and says more. The record of an earlier release has only sentences.
 pub(crate) fn recorded<'a>(call: &'a ExplainedCall, now: &[Finding<'a>]) -> Vec<Finding<'a>> {
     let texts =
         call.findings.iter().enumerate().filter(|(_, text)| Some(*text) != call.message.as_ref());

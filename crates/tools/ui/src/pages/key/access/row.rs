@@ -22,7 +22,7 @@ pub(super) struct Row<'a> {
     arn: &'a str,
     can: &'a [AllowedAction],
     reasons: &'a [String],
-    /// The evidence for this access. Empty if the node has an earlier version.
+    /// The evidence for this access.
     grounds: &'a [Ground],
     /// The principals and the tokens that can assume it.
     assumers: Vec<&'a String>,
