@@ -35,7 +35,8 @@ if [ ! -d "$binaries" ]; then
         done
     } >>Cargo.toml
     for name in keyward keyward-s3; do
-        ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR=$rocksdb \
+        # Nobody can act on a warning about released code.
+        CARGO_BUILD_WARNINGS=allow ROCKSDB_STATIC=1 ROCKSDB_LIB_DIR=$rocksdb \
             cargo build --quiet --locked --workspace --profile "$profile" --target-dir ../target --bin "$name" 9>&-
         strip -o "$binaries.new/$name" "../target/$profile/$name"
     done
