@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import json
+import math
 import pathlib
 import shlex
 import shutil
@@ -447,12 +448,13 @@ def test_init_and_join_in_a_script(initialized):
 
 
 @contextlib.contextmanager
-def forwarded(port, target):
-    """Forwards the connections to a port to another one."""
+def forwarded(port, target, bytes_max=math.inf):
+    """Forwards the connections to a port to another one, and closes each once it has carried that many bytes."""
 
     async def copy(reader, writer):
         with contextlib.suppress(OSError), contextlib.closing(writer):
-            while data := await reader.read(65536):
+            carried = 0
+            while (data := await reader.read(65536)) and (carried := carried + len(data)) <= bytes_max:
                 writer.write(data)
 
     async def forward(reader, writer):
@@ -485,6 +487,28 @@ def test_a_join_that_has_timed_out_continues(initialized):
     assert "run the same command again" in site.fails(f"{join} --timeout 1", {})
     with forwarded(site.base + 3, site.base + 2):
         assert site.json(join, {})["NodeId"] == 2
+
+
+def test_a_learner_finishes_its_join_after_another_node_was_removed(initialized):
+    site, join = initialized, join_behind_closed_port(initialized)
+    address = f"127.0.0.1:{site.base + 4}"
+    other = f"--config other/keyward.toml --data other/data --address {address} --listen {address}"
+    site.succeeds(f"cluster join invitation {other}", {})
+    # No connection carries this entry, so the next node stays a learner with the certificate that it joined with.
+    statement = {"Sid": "a" * 25_000, "Effect": "Allow", "Principal": {"AWS": ACCOUNT}, "Action": "*", "Resource": "*"}
+    (site.directory / "policy.json").write_text(json.dumps({"Version": "2012-10-17", "Statement": [statement]}))
+    site.succeeds(f"principal create arn:aws:iam::{ACCOUNT}:user/admin --kind administrator --out admin")
+    site.succeeds("key create --policy policy.json --cert admin.pem --key admin.key")
+    for name in ("invitation", "unused"):
+        (site.directory / name).touch(0o600)
+        (site.directory / name).write_text(site.json("cluster invite")["Token"])
+    with forwarded(site.base + 3, site.base + 2, bytes_max=20_000):
+        wait_until(lambda: site.fails(f"{join} --timeout 3", {}) and len(site.json("cluster status")["Nodes"]) == 3)
+
+    site.succeeds("cluster remove 2")
+    with forwarded(site.base + 3, site.base + 2):
+        assert site.json(join, {})["NodeId"] == 3
+    assert "the invitation has ended" in site.fails(f"cluster join unused {other.replace('other/', 'late/')}", {})
 
 
 @pytest.mark.integration

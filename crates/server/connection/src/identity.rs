@@ -9,7 +9,7 @@ use keyward_authority::{Issuer, Subject, fingerprint, has_bound_serial, is_seria
 use keyward_env::RealEnv;
 use keyward_model::{NodeId, PrincipalArn, Region, Timestamp};
 use keyward_raft::Node;
-use keyward_state::{Fingerprint, InvitationId, NodeKey};
+use keyward_state::{Fingerprint, Invitation, InvitationId, NodeKey};
 use rustls::time_provider::TimeProvider;
 use rustls_pki_types::CertificateDer;
 use x509_parser::prelude::{FromDer, X509Certificate};
@@ -169,6 +169,13 @@ impl Terminator {
         let context = self.context.load();
         let trusted = &context.trusted;
         let own = context.own.issuer_of(&certificate, intermediates);
+        let has_key =
+            |it: &Invitation| it.used_by_key == Some(fingerprint(certificate.public_key().raw));
+        let joins = |is_its: &dyn Fn(&Invitation) -> bool| match own {
+            Some(IssuedBy::Latest) => true,
+            Some(IssuedBy::Former) => self.has_learner(is_its),
+            None => false,
+        };
         match subject_of(&certificate) {
             // Only the Region's own authority certifies nodes.
             Some(Subject::Node(node)) => match own {
@@ -185,7 +192,7 @@ impl Terminator {
                     "a node's certificate must be issued by the Region's own authority",
                 ),
             },
-            Some(Subject::JoiningNode(node)) if own == Some(IssuedBy::Latest) => {
+            Some(Subject::JoiningNode(node)) if joins(&|it| it.node == node && has_key(it)) => {
                 PeerIdentity::JoiningNode(node)
             }
             Some(Subject::LockedNode(node)) if own == Some(IssuedBy::Latest) => {
@@ -194,7 +201,7 @@ impl Terminator {
             Some(Subject::LockedNode(_)) => unrecognized(
                 "the certificate of the locked node is not from the Region's current authority",
             ),
-            Some(Subject::Invitation(id)) if own == Some(IssuedBy::Latest) => {
+            Some(Subject::Invitation(id)) if joins(&|it| it.id == id) => {
                 PeerIdentity::Invitation(id)
             }
             Some(Subject::JoiningNode(_) | Subject::Invitation(_)) => unrecognized(
@@ -287,6 +294,16 @@ impl Terminator {
         let registered = state.node_certificates.get(&node);
         registered.is_some_and(|known| known.serial == certificate.raw_serial())
             && has_bound_serial(certificate)
+    }
+
+    /// Returns whether the node of such an invitation is a learner. It then finishes its join although the
+    /// authority was replaced. The removed node can forge the invitation's certificate, but that only lets it ask for
+    /// what the Region has granted already. It can also have invited a machine of its own, so no other invitation counts.
+    fn has_learner(&self, is_its: &dyn Fn(&Invitation) -> bool) -> bool {
+        let Some(own) = self.clock.node() else { return false };
+        let (state, members) = (own.state(), own.members());
+        let is_learner = |node| members.iter().any(|it| it.node == node && !it.voter);
+        state.invitations.values().any(|it| is_its(it) && is_learner(it.node))
     }
 
     fn was_removed(&self, node: NodeId) -> bool {

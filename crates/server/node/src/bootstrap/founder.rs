@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::Arc;
 
-use keyward_authority::{Authority, IssuedCertificate, NODE_CERTIFICATE_MS, Subject};
+use keyward_authority::{Authority, IssuedCertificate, NODE_CERTIFICATE_MS, Subject, fingerprint};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::{Admission, Key};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
@@ -127,7 +127,7 @@ impl Draft {
                 None => None,
             },
             backup_rule: self.backup_rule,
-            peers: self.peers.keys().cloned().collect(),
+            peers: self.peers.iter().map(|(at, key)| (at.clone(), fingerprint(key))).collect(),
         };
         let invitations = kms.cluster.found(founding).await.map_err(|error| {
             Failure::new(format!("cannot found the Region: {}", error.message))

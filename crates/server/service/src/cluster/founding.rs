@@ -9,7 +9,7 @@ use keyward_authority::{Issuer, Registered};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{KmsError, NodeId, PrincipalArn, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, InvitationId, PrincipalKinds, Reply};
+use keyward_state::{Command, Fingerprint, InvitationId, PrincipalKinds, Reply};
 
 use super::{Cluster, InitializationRequest};
 use crate::access::call::{Caller, OperatorCall};
@@ -30,8 +30,8 @@ pub struct Founding {
     pub backup: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
     /// Whether the backup rule is on from the start.
     pub backup_rule: bool,
-    /// The addresses of the other peers.
-    pub peers: Vec<String>,
+    /// The address of each other peer, and the fingerprint of its public key.
+    pub peers: Vec<(String, Fingerprint)>,
 }
 
 /// The answer to a claim.
@@ -66,7 +66,7 @@ impl<E: NodeEnv> Cluster<E> {
             deadline,
         };
         let region_id = self.initialize_region(call, region).await?;
-        let others = peers.join(",");
+        let others = Vec::from_iter(peers.iter().map(|(address, _)| &**address)).join(",");
         let mut details = vec![
             ("regionId", Value::Str(&region_id)),
             ("otherPeers", Value::Str(&others)),
@@ -85,12 +85,12 @@ impl<E: NodeEnv> Cluster<E> {
             self.host.change_backup(deadline, keyward_state::BackupCommand::SetRule(true)).await?;
         }
         let mut invitations = Vec::new();
-        for address in peers {
+        for (address, key) in peers {
             let mut id = [0; 16];
             self.host.entropy.fill(&mut id);
             let invite = Command::Invite { id, valid_ms: Timestamp::DAY_MS, by: operator.clone() };
             self.host.change(deadline, invite).await?;
-            let used = Command::UseInvitation { id, address, key: None };
+            let used = Command::UseInvitation { id, address, key: Some(key) };
             let Reply::Node(node) = self.host.change(deadline, used).await? else {
                 return Err(internal_error("unexpected response type", &"UseInvitation"));
             };
