@@ -119,7 +119,7 @@ impl Report {
         match self.problems.is_empty() {
             true => Ok(()),
             false => {
-                Err(Failure::new(format!("the backup has failed: {}", self.problems.join("; "))))
+                Err(Failure::new(format!("the backup has failed: {}", self.problems.join("\n  "))))
             }
         }
     }
