@@ -60,7 +60,8 @@ def test_volume_keys_stay_the_same_after_finalizing(old):
 
 def test_a_restored_snapshot_has_the_volume_keys(old):
     shutil.rmtree(old.eu.directory / "data")
-    old.eu("snapshot", "restore", f"{REGION}.snapshot", "--config", old.eu.config)
+    report = old.eu.text("snapshot", "restore", f"{REGION}.snapshot", "--config", old.eu.config, "--output", "table")
+    assert "keyward cluster upgrade finalize" in report
     old.start()
     old.link()
     assert_same_volume_keys(old.eu)

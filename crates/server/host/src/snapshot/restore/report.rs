@@ -274,6 +274,12 @@ impl Report<'_> {
   3. When you are done, stop it, and delete its files."
             );
         }
+        if result.version() < keyward_state::RegionVersion::SEALED_NODE_KEYS {
+            outln!(
+                "\nThe backup is of an earlier release, so this node's TLS key is not sealed yet. Once \
+                 the node runs, seal it with `keyward cluster upgrade finalize`."
+            );
+        }
         if self.args.has_kit {
             return outln!(
                 "\nThe Region is restored, with node {node} as its only member. Run `keyward setup kits` for \
