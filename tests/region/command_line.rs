@@ -443,12 +443,16 @@ async fn incomplete_output_is_an_error_and_control_characters_are_escaped() {
         command.arg(dir.join("out")).stdin(Stdio::piped()).spawn().expect("keyward runs");
     let input = child.stdin.as_mut().expect("a standard input");
     std::io::Write::write_all(input, &whole[..whole.len() - 1]).expect("written");
-    let opened = format!("/proc/{}/fd", child.id());
-    wait_until("the output is open", PATIENCE, async || {
-        let files = fs::read_dir(&opened).expect("/proc").flatten();
-        files.filter_map(|file| fs::read_link(file.path()).ok()).any(|path| path.starts_with(&dir))
-    })
-    .await;
+    // Only root sees the open files of a process that forbids core dumps.
+    if rustix::process::geteuid().is_root() {
+        let opened = format!("/proc/{}/fd", child.id());
+        wait_until("the output is open", PATIENCE, async || {
+            let files = fs::read_dir(&opened).expect("/proc").flatten();
+            let mut paths = files.filter_map(|file| fs::read_link(file.path()).ok());
+            paths.any(|path| path.starts_with(&dir))
+        })
+        .await;
+    }
     child.kill().expect("killed");
     child.wait().expect("keyward exits");
     assert_eq!(fs::read_dir(&dir).expect("read").count(), 0, "nothing is left behind");

@@ -117,13 +117,16 @@ impl Entropy for OsEntropy {
     }
 }
 
-/// Keeps core dumps and debuggers from this process's memory. An error names the system call that has failed.
-pub fn forbid_dumps() -> Result<(), (&'static str, rustix::io::Errno)> {
+/// Keeps core dumps, and debuggers of the same user, from this process's memory for good. Each binary calls
+/// it first.
+///
+/// # Errors
+/// The system rejects a call. The process must not continue then.
+pub fn forbid_dumps() -> std::io::Result<()> {
     use rustix::process::{DumpableBehavior, Resource, Rlimit, set_dumpable_behavior, setrlimit};
     setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })
-        .map_err(|error| ("setrlimit(RLIMIT_CORE, 0)", error))?;
-    set_dumpable_behavior(DumpableBehavior::NotDumpable)
-        .map_err(|error| ("prctl(PR_SET_DUMPABLE, 0)", error))
+        .and_then(|()| set_dumpable_behavior(DumpableBehavior::NotDumpable))
+        .map_err(|error| std::io::Error::other(format!("cannot disable core dumps: {error}")))
 }
 
 /// What [`RealEnv::wall_now_ms`] adds to the real time.

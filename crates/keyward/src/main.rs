@@ -32,6 +32,10 @@ use keyward_terminal::{Exit, Failure, fields};
 use cli::{Cli, Command, ConfigCommand};
 
 fn main() -> ExitCode {
+    // Nearly every command reads a private key, so none is exempt.
+    if let Err(error) = keyward_env::forbid_dumps() {
+        return output::report(&Failure::from_error(error)).into();
+    }
     keyward_pkcs11::serve_if_child();
     match Cli::try_parse() {
         Ok(cli) => {

@@ -179,14 +179,6 @@ pub enum HsmError {
         /// The maximum.
         roots_max: usize,
     },
-    /// The system failed to disable core dumps.
-    #[error("cannot disable core dumps: {what} failed ({source})")]
-    NotHardened {
-        /// The failed system call.
-        what: &'static str,
-        /// The system's error.
-        source: Errno,
-    },
 }
 
 /// An error of the locked memory for secrets.

@@ -65,7 +65,6 @@ mod known_answers;
 mod material;
 mod node_key;
 mod operation;
-mod process;
 mod provider;
 mod recovery;
 mod requests;
@@ -105,7 +104,6 @@ pub use known_answers::test_algorithms;
 pub use material::{BACKING_KEY_BYTES, BackingKey, PlainMaterial};
 pub use node_key::NodeKeyCopy;
 pub use operation::{KeyOperation, KeyOutput};
-pub use process::harden_process;
 pub use provider::{
     AES_256_KEY_BYTES, CryptoFailure, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, RingProvider,
     SHA_256_BYTES,

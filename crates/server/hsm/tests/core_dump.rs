@@ -1,5 +1,5 @@
 //! Checks what a core dump of a node would contain, if one were written in spite of
-//! [`keyward_hsm::harden_process`]: no root, domain or backing key, for any kind of root. The
+//! [`keyward_env::forbid_dumps`]: no root, domain or backing key, for any kind of root. The
 //! kernel excludes mappings that `smaps` flags with `dd` (`MADV_DONTDUMP`). If this system lets a
 //! child process write a core file, the test searches that file too.
 //!

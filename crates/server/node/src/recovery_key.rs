@@ -222,7 +222,6 @@ pub fn create(
     if file == Path::new("-") {
         return Err(Failure::usage("a recovery key is not printed").next("name a new file"));
     }
-    keyward_hsm::harden_process().map_err(Failure::from_error)?;
     let secret = RecoverySecret::generate(&*RealEnv.entropy());
     let public = PublicPart { key: secret.public_key(), pin: authority.map(fingerprint) };
     let part = |kind, value: Vec<u8>| Part { kind, value: value.into(), pin: public.pin };

@@ -181,7 +181,6 @@ static PROMPTED: Mutex<BTreeMap<String, Arc<dyn RootProvider>>> = Mutex::new(BTr
 /// Returns an HSM with the root that the configuration names. Creates that root if the node has never
 /// started. Blocks.
 pub fn open_first_root(config: &Config) -> Result<Arc<Hsm>, Failure> {
-    keyward_hsm::harden_process().map_err(Failure::from_error)?;
     let root = open_configured(config)?.provider;
     if matches!(&config.root, RootSpec::Passphrase(it) if it.credential.is_none()) {
         PROMPTED.lock().insert(config.root.location(), Arc::clone(&root));

@@ -223,7 +223,6 @@ async fn run_node(
     mut development: Option<Development>,
     mut stop: BoxFuture<'_, ()>,
 ) -> Result<(), Failure> {
-    keyward_hsm::harden_process().map_err(Failure::from_error)?;
     fail_writes_beyond_size_limit()?;
     // From here on, SIGHUP does not end the process.
     let hangup = match mode {

@@ -78,9 +78,6 @@ fn parse_pair(text: &str) -> Result<(String, String), &'static str> {
 
 pub async fn run(connect: &ConnectArgs, args: KubernetesPluginArgs) -> Result<(), Failure> {
     let stop = keyward_terminal::shutdown_signal();
-    keyward_env::forbid_dumps().map_err(|(what, error)| {
-        Failure::new(format!("cannot disable core dumps: {what} failed ({error})"))
-    })?;
     let first = ConnectArgs { operator_cert: None, operator_key: None, ..connect.clone() };
     let mut connections = vec![first.clone()];
     for [endpoints, ca, cert, key] in args.fallback.as_chunks().0 {

@@ -47,7 +47,7 @@ use keyward_env::{Env, RealEnv};
 #[cfg(test)]
 use keyward_features as _;
 use keyward_listener::Listener;
-use rustix::process::{self, DumpableBehavior, Resource, Rlimit, Signal};
+use rustix::process::{self, Resource, Rlimit, Signal};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 use tracing_subscriber::filter::Targets;
@@ -127,8 +127,7 @@ fn run(config: &Path) -> Result<(), StartError> {
 
 /// Keeps keys out of core dumps and debuggers, makes new files private, and allows more open files.
 fn prepare_process() -> io::Result<()> {
-    process::setrlimit(Resource::Core, Rlimit { current: Some(0), maximum: Some(0) })?;
-    process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+    keyward_env::forbid_dumps()?;
     process::umask(rustix::fs::Mode::RWXG | rustix::fs::Mode::RWXO);
     let maximum = process::getrlimit(Resource::Nofile).maximum;
     Ok(process::setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?)

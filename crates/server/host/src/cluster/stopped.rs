@@ -109,7 +109,6 @@ impl StoppedNode {
     }
 
     async fn open_key(&self) -> Result<TlsFiles, Failure> {
-        keyward_hsm::harden_process().map_err(Failure::from_error)?;
         let config = self.config.clone();
         let opened =
             RealEnv.blocking(move || roots::open_offline(&config, &[], &[], false)).await?;

@@ -38,7 +38,6 @@ pub const OR_RECOVERY_KEY: &str =
 impl OfflineHsm {
     /// Returns an HSM that can open nothing yet.
     fn new(section: &HsmSection) -> Result<Self, Failure> {
-        keyward_hsm::harden_process().map_err(Failure::from_error)?;
         let (entropy, allow_unlocked) = (RealEnv.entropy(), section.allow_unlocked);
         let mut seed = [0; 32];
         entropy.fill(&mut seed);

@@ -44,7 +44,6 @@ impl RecoveryKeyArgs {
         if !self.is_given() {
             return Ok(None);
         }
-        keyward_hsm::harden_process().map_err(Failure::from_error)?;
         let keys = read_private(&self.recovery_key)?;
         let authorities = match &connect.ca {
             Some(file) if keys.iter().any(|key| key.public.pin.is_none()) => {

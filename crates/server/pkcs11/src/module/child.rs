@@ -71,7 +71,7 @@ fn confine() -> io::Result<()> {
         set_capabilities(None, sets)?;
     }
     // PINs and domain keys pass through this process, so other modules must not read it either.
-    keyward_hsm::harden_process().map_err(io::Error::other)
+    keyward_env::forbid_dumps()
 }
 
 fn receive_channel(control: &OwnedFd) -> Option<UnixStream> {

@@ -46,7 +46,7 @@ pub(super) struct Process {
 
 fn spawn(module: &Path) -> io::Result<(Child, UnixStream)> {
     // Otherwise the child, which has the same user, could read this process's memory.
-    keyward_hsm::harden_process().map_err(io::Error::other)?;
+    keyward_env::forbid_dumps()?;
     let (control, theirs) = UnixStream::pair()?;
     // This is the running binary, also after an upgrade has replaced its file.
     let child = Command::new("/proc/self/exe")
