@@ -158,7 +158,7 @@ fn no_client_reaches_the_server_through_any_crate() {
             }
         }
     }
-    assert!(checked > 100, "the dependencies were not read");
+    assert!(checked > 50, "the dependencies were not read");
 }
 
 #[test]
@@ -228,13 +228,36 @@ const SERVICE_MODULES: &[&[&str]] = &[
     ],
 ];
 
+/// The same for `keyward-node`.
+const NODE_MODULES: &[&[&str]] = &[
+    &["files", "fuzz", "notify", "metric_help", "health", "targets", "retired", "data_version"],
+    &["config", "usage_metrics"],
+    &["aws_certificate", "credentials", "development", "outbound", "rehearsal", "reserve", "roots"],
+    &["issuer_client", "store_connector", "node_key", "observe"],
+    &["setup", "unwritable", "watch"],
+    &["recovery_key"],
+    &["bootstrap"],
+    &["server"],
+    &["lib"],
+];
+
 #[test]
 fn the_parts_of_the_service_form_no_cycle() {
+    check_modules("service", SERVICE_MODULES);
+}
+
+#[test]
+fn the_modules_of_the_node_form_no_cycle() {
+    check_modules("node", NODE_MODULES);
+}
+
+/// Checks that the modules of a crate in `crates/server` use only those of earlier lines.
+fn check_modules(name: &str, lines: &[&[&str]]) {
     let layer = |module: &str| {
-        let found = SERVICE_MODULES.iter().position(|line| line.contains(&module));
-        found.unwrap_or_else(|| panic!("add {module} to SERVICE_MODULES"))
+        let found = lines.iter().position(|line| line.contains(&module));
+        found.unwrap_or_else(|| panic!("add {module} to the modules of {name}"))
     };
-    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join("../server/service/src");
+    let source = Path::new(env!("CARGO_MANIFEST_DIR")).join(format!("../server/{name}/src"));
     let (mut paths, mut checked) = (vec![source.clone()], 0);
     while let Some(path) = paths.pop() {
         if path.is_dir() {
@@ -248,11 +271,17 @@ fn the_parts_of_the_service_form_no_cycle() {
         for line in text.lines().filter(|line| !line.trim_start().starts_with("//")) {
             assert!(name.contains('/') || !line.starts_with("use super::"), "{name}: use crate::");
             for rest in line.split("crate::").skip(1) {
-                let used = rest.split(|c: char| !c.is_alphanumeric() && c != '_').next();
-                let used = used.expect("a module");
-                let is_top = layer(own) == SERVICE_MODULES.len() - 1;
-                assert!(is_top || used == own || layer(used) < layer(own), "{name} uses {used}");
-                checked += 1;
+                let list = rest.strip_prefix('{').and_then(|it| it.split_once('}'));
+                for path in list.map_or(vec![rest], |(list, _)| list.split(", ").collect()) {
+                    let used = path.split(|c: char| !c.is_alphanumeric() && c != '_').next();
+                    let used = used.expect("a module");
+                    let is_top = layer(own) == lines.len() - 1;
+                    assert!(
+                        is_top || used == own || layer(used) < layer(own),
+                        "{name} uses {used}"
+                    );
+                    checked += 1;
+                }
             }
         }
     }

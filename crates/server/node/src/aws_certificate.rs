@@ -13,7 +13,7 @@ use keyward_terminal::{Failure, pem};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::server::read_private_key;
+use crate::files::read_private_key;
 
 /// How often the files are checked for changes.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);

@@ -2,7 +2,7 @@
 //! `keyward_founding` decides what the peers do. This module gives it a disk, a network and keys.
 //!
 //! # Files
-//! * `section.rs` has the settings, and `inputs.rs` reads the files that they name.
+//! * `inputs.rs` reads the files that the section `[bootstrap]` names.
 //! * `waiting.rs` runs while the node has no certificate. `invitation_file.rs` joins meanwhile.
 //! * `founder.rs` creates the Region.
 //! * `messages.rs` has the requests that the secret allows, and `responder.rs` answers them.
@@ -12,7 +12,6 @@ pub mod inputs;
 mod invitation_file;
 pub mod messages;
 mod responder;
-mod section;
 mod waiting;
 
 use std::sync::Arc;
@@ -27,7 +26,6 @@ use keyward_terminal::Failure;
 use self::founder::Draft;
 pub use self::inputs::public_key;
 use self::responder::{Responder, Role};
-pub use self::section::BootstrapSection;
 use crate::config::Config;
 use crate::setup::record::{PrivateKey, Record, has_stores};
 use crate::setup::{entry, preflight};

@@ -2,6 +2,7 @@
 //! flags.
 
 pub(crate) mod allowed_address;
+mod bootstrap;
 mod key_stores;
 mod load;
 mod variables;
@@ -21,11 +22,15 @@ use keyward_usage::Grouping;
 use serde::{Deserialize, Serialize};
 
 pub use self::allowed_address::AllowedAddress;
+pub use self::bootstrap::BootstrapSection;
 pub use self::key_stores::{KeyStoresSection, PROXY_TIMEOUT_MS_MAX};
 pub use self::load::{ConfigError, ConfigFile, ConfigSource, Overrides};
 pub use self::variables::node_variables;
 pub use self::web_identity::WebIdentitySection;
 pub use keyward_terminal::LogFormat;
+
+/// The largest `node.drain_seconds`.
+const DRAIN_SECONDS_MAX: u32 = 600;
 
 /// The configuration of a node.
 #[derive(Clone, Debug, Deserialize, Serialize)]
@@ -69,7 +74,7 @@ pub struct Config {
     pub regions: RegionsSection,
     /// How the node founds or joins its Region, if it has no data.
     #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub bootstrap: Option<crate::BootstrapSection>,
+    pub bootstrap: Option<BootstrapSection>,
     /// Raft and lease timers.
     #[serde(default)]
     pub timers: TimerProfile,
@@ -410,7 +415,7 @@ impl Config {
         self.audit.directory.iter_mut().for_each(change);
         self.root.paths().into_iter().for_each(change);
         self.key_stores.paths().for_each(change);
-        self.bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).for_each(change);
+        self.bootstrap.iter_mut().flat_map(BootstrapSection::paths).for_each(change);
     }
 
     fn validate(&self) -> Result<(), String> {
@@ -429,12 +434,12 @@ impl Config {
         {
             return Err(format!("node.advertise is '{address}': expected HOST:PORT"));
         }
-        let drain_max = crate::stop::DRAIN_SECONDS_MAX;
+        let drain_max = DRAIN_SECONDS_MAX;
         if let Some(seconds) = self.node.drain_seconds.filter(|seconds| *seconds > drain_max) {
             return Err(format!("node.drain_seconds is {seconds}: use 0 to {drain_max}"));
         }
         keyward_connection::validate_shared_names(&self.tls.names)?;
-        self.bootstrap.iter().try_for_each(crate::BootstrapSection::validate)?;
+        self.bootstrap.iter().try_for_each(BootstrapSection::validate)?;
         self.limits.validate()?;
         self.key_stores.validate()?;
         if self.aws.certificate.is_some() != self.aws.private_key.is_some() {
@@ -496,7 +501,7 @@ impl Config {
         let tls = &self.tls;
         own.extend([&tls.certificate, &tls.private_key, &tls.authority, &lost_and_found]);
         let mut bootstrap = self.bootstrap.clone();
-        own.extend(bootstrap.iter_mut().flat_map(crate::BootstrapSection::paths).map(|it| &*it));
+        own.extend(bootstrap.iter_mut().flat_map(BootstrapSection::paths).map(|it| &*it));
         own.extend(self.aws.certificate.iter().chain(&self.aws.private_key));
         let mut key_stores = self.key_stores.clone();
         own.extend(key_stores.paths().map(|path| &*path));

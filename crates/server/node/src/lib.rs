@@ -8,13 +8,13 @@
 //! Region does.
 //!
 //! # Files
-//! * `server.rs` starts a node, and `stop.rs` stops it. `observe.rs` serves its metrics, and
+//! * `server.rs` takes a node through its stages: locked, unlocked, serving. `observe.rs` serves its metrics, and
 //!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
 //!   `unwritable.rs` reports a disk that has stopped it.
 //! * With `bootstrap.rs`, a node creates a Region or joins one by itself. `setup.rs` has the steps that it
 //!   shares with the commands for that.
 //! * `roots.rs` keeps the node's roots open, and `node_key.rs` has the TLS key that they seal.
-//!   `recovery_key.rs` has the files of the key that opens backups.
+//!   `recovery_key.rs` has the files of the key that opens backups. `files.rs` reads and writes such files.
 //! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
 //!   custom key stores. Both connect through `outbound.rs`.
 //! * `rehearsal.rs` keeps a copy that only tests a backup on its machine.
@@ -27,7 +27,7 @@ pub mod config;
 pub mod credentials;
 pub mod data_version;
 mod development;
-pub mod file_rollback;
+pub mod files;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
@@ -45,15 +45,13 @@ mod retired;
 pub mod roots;
 pub mod server;
 pub mod setup;
-mod stop;
 mod store_connector;
 mod targets;
 mod unwritable;
 mod usage_metrics;
 mod watch;
 
-pub use bootstrap::BootstrapSection;
-pub use config::{AllowedAddress, WebIdentitySection, node_variables};
+pub use config::{AllowedAddress, BootstrapSection, WebIdentitySection, node_variables};
 pub use config::{
     AuditSection, AwsSection, Config, ConfigError, ConfigFile, ConfigSource, HsmSection, LogFormat,
     NodeSection, ObserveSection, Overrides, RegionsSection, TimerProfile, TlsSection,

@@ -12,7 +12,7 @@ use keyward_connection::{PrivateKeyPem, Terminator, TlsFiles, is_renewal, node_o
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{Hsm, NodeKeyCopy, RootId};
 use keyward_input::{Input, Kind, TokenFormat};
-use keyward_model::Timestamp;
+use keyward_model::{NodeId, Timestamp};
 use keyward_service::{NodeKeyStore, StoredKey, open_node_key};
 use keyward_terminal::{Failure, pem};
 use parking_lot::Mutex;
@@ -21,7 +21,7 @@ use zeroize::Zeroizing;
 
 use crate::config::Config;
 use crate::credentials::with_renewed;
-use crate::setup::record::write_durably;
+use crate::files::{read_private_key, write_durably};
 
 /// The sealed key with its certificate, in the data directory. It exists once the key or the roots
 /// have changed.
@@ -170,6 +170,36 @@ impl NodeFiles {
     }
 }
 
+/// Returns the node's id from its certificate. Fails if the configuration names another id.
+pub fn node_id(config: &Config, certificate: &[u8]) -> Result<NodeId, Failure> {
+    let path = config.tls.certificate.display();
+    let certified = node_of(certificate).ok_or_else(|| {
+        Failure::new(format!("{path} is not the certificate of a node"))
+            .next("`keyward cluster init` and `keyward cluster join` create one")
+    })?;
+    if let Some((begins, ends)) = validity_of(certificate) {
+        let now = RealEnv.wall_now_ms();
+        if now < begins.0 {
+            tracing::warn!(
+                "{path} is not valid yet: the clock is wrong, or was when the node renewed it"
+            );
+        }
+        if now >= ends.0 {
+            tracing::warn!(
+                "{path} has expired, or this machine's clock is wrong: a member renews its \
+                 certificate automatically"
+            );
+        }
+    }
+    match config.node.id {
+        Some(id) if id != certified => Err(Failure::new(format!(
+            "node.id is {id}, but {path} is the certificate of node {certified}: correct node.id, \
+             or remove it"
+        ))),
+        _ => Ok(certified),
+    }
+}
+
 /// The TLS keys of the running node.
 pub(crate) struct Keys {
     tls: Terminator,
@@ -198,7 +228,7 @@ fn stored_key(config: &Config, key: &KeyFile) -> StoredKey {
 fn read_unlock_key(path: &Path, authority: &[u8]) -> Result<TlsFiles, Failure> {
     Ok(TlsFiles {
         certificate: pem::read_chain(path)?,
-        private_key: crate::server::read_private_key(path)?,
+        private_key: read_private_key(path)?,
         authority: authority.to_vec(),
     })
 }

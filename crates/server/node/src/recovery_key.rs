@@ -20,7 +20,7 @@ use keyward_terminal::output::errln;
 use keyward_terminal::{AtomicFile, Failure, NewFile};
 use zeroize::Zeroizing;
 
-use crate::file_rollback::FileRollback;
+use crate::setup::file_rollback::FileRollback;
 
 /// The SHA-256 of an authority's certificate.
 pub type Pin = [u8; 32];

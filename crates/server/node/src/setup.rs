@@ -4,8 +4,10 @@
 //! * `preflight.rs` checks the machine, and `invitation.rs` creates and reads invitations.
 //! * `entry.rs` has the calls with which a node enters a Region, and `record.rs` what its disk knows
 //!   about them, so that they can run again.
+//! * `file_rollback.rs` undoes the changes of a step that fails.
 
 pub mod entry;
+pub mod file_rollback;
 pub mod invitation;
 pub mod preflight;
 pub mod record;

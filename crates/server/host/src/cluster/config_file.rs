@@ -12,7 +12,7 @@ use keyward_node::config::{
     AuditSection, AwsSection, Config, ConfigSource, HsmSection, NodeSection, ObserveSection,
     Overrides, RegionsSection, TimerProfile, TlsSection, certificate_seconds,
 };
-use keyward_node::file_rollback::FileRollback;
+use keyward_node::setup::file_rollback::FileRollback;
 use keyward_node::setup::{absolute, create_directory};
 use keyward_roots::{FileOptions, RootSpec};
 use keyward_terminal::Failure;

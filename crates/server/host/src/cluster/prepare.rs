@@ -7,7 +7,7 @@ use keyward_authority::{requested_key, signing_request, signing_request_for};
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
 use keyward_node::bootstrap::inputs;
-use keyward_node::setup::record::write_durably;
+use keyward_node::files::write_durably;
 use keyward_node::setup::{absolute, create_directory};
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{Failure, fields, pem};

@@ -10,8 +10,8 @@ use keyward_connection::{Terminator, TlsFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_model::{NodeId, Timestamp};
 use keyward_node::config::{Config, Overrides};
-use keyward_node::node_key::{KeyFile, NodeFiles};
-use keyward_node::{roots, server};
+use keyward_node::node_key::{KeyFile, NodeFiles, node_id};
+use keyward_node::roots;
 use keyward_raft::{Exclusion, NodeStatus, RocksStore, StoresSummary, summarize_stores};
 use keyward_server_grpc::GrpcTransport;
 use keyward_state::{RegionSummary, Store, Table};
@@ -39,7 +39,7 @@ impl StoppedNode {
     pub async fn open(config: &Path) -> Result<Self, Failure> {
         let config = Config::load(config, &Overrides::default()).map_err(Failure::from_error)?;
         let files = NodeFiles::read(&config)?;
-        let id = server::node_id(&config, &files.certificate)?;
+        let id = node_id(&config, &files.certificate)?;
         let data = config.node.data.clone();
         if !data.join("log").exists() {
             return Err(Failure::new(format!("{} holds no data of a node", data.display())));

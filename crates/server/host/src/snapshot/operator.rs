@@ -6,7 +6,7 @@ use keyward_authority::{IssuedCertificate, signing_request};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{NodeId, PrincipalArn, Timestamp};
-use keyward_node::file_rollback::FileRollback;
+use keyward_node::setup::file_rollback::FileRollback;
 use keyward_service::RegionAuthority;
 use keyward_state::State;
 use keyward_terminal::{Failure, pem};

@@ -8,7 +8,6 @@ use keyward_audit::{Filter, Order, RealFiles};
 use keyward_env::{Env, RealEnv};
 use keyward_node::config::{Config, Overrides};
 use keyward_node::node_key::NodeFiles;
-use keyward_node::server;
 use keyward_snapshot::Header;
 use keyward_terminal::output::{Format, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields};
@@ -114,7 +113,7 @@ async fn check_audit_trail(config: &Config, header: &Header) -> Result<Value, Fa
     let Ok(tls) = NodeFiles::read(config) else {
         return Ok(json!("this machine has no certificate of a node"));
     };
-    let node = server::node_id(config, &tls.certificate)?;
+    let node = keyward_node::node_key::node_id(config, &tls.certificate)?;
     let Some(recorded) = header.audit.iter().find(|end| end.node == node) else {
         return Ok(json!(format!("node {node} was not a member when the snapshot was saved")));
     };

@@ -17,10 +17,9 @@ use keyward_service::{Founding, InitializationRequest, Kms, node_hosts};
 use keyward_state::{Purpose, RegionVersion};
 use keyward_terminal::Failure;
 
-use super::BootstrapSection;
 use super::inputs::FirstKeys;
 use super::waiting::Waiting;
-use crate::config::Config;
+use crate::config::{BootstrapSection, Config};
 use crate::setup::first_hosts;
 
 /// A Region that is about to be created.

@@ -11,7 +11,7 @@ use keyward_input::{Input, Kind};
 use keyward_terminal::Failure;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-use super::BootstrapSection;
+use crate::config::BootstrapSection;
 use crate::config::Config;
 
 /// The length of the secret, in bytes. Whoever sees one message can guess offline.

@@ -10,9 +10,10 @@ use keyward_model::PrincipalArn;
 use keyward_service::Kms;
 use keyward_terminal::Failure;
 
+use super::inputs;
 use super::messages::{Request, Response};
 use super::waiting::Waiting;
-use super::{BootstrapSection, inputs};
+use crate::config::BootstrapSection;
 
 /// The role in which the node answers bootstrap requests.
 pub enum Role {

@@ -16,13 +16,13 @@ use keyward_listener::Listener;
 use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
+use super::Start;
 use super::founder::Draft;
 use super::inputs::{self, FirstKeys};
 use super::invitation_file::InvitationFile;
 use super::messages::{self, Request, Response};
 use super::responder::{Responder, Role};
-use super::{BootstrapSection, Start};
-use crate::config::Config;
+use crate::config::{BootstrapSection, Config};
 use crate::node_key::anonymous_files;
 use crate::notify;
 use crate::setup::entry::Entry;

@@ -208,8 +208,8 @@ mod tests {
             assert!(entry.parse::<AllowedAddress>().unwrap_err().contains(why), "{entry}");
         }
         let many = format!("allowed_addresses = {:?}", ["public"; ENTRIES_MAX + 1]);
-        assert!(toml::from_str::<crate::WebIdentitySection>(&many).is_err());
-        assert!(toml::from_str::<crate::KeyStoresSection>(&many).is_err());
+        assert!(toml::from_str::<crate::config::WebIdentitySection>(&many).is_err());
+        assert!(toml::from_str::<crate::config::KeyStoresSection>(&many).is_err());
     }
 
     #[test]

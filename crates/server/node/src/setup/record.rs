@@ -14,13 +14,14 @@ use keyward_hsm::Hsm;
 use keyward_input::{Input, Kind};
 use keyward_model::NodeId;
 use keyward_state::{NodeKey, RegionVersion, codec};
-use keyward_terminal::{AtomicFile, Failure, pem};
+use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
 use zeroize::{Zeroize, Zeroizing};
 
 use super::entry::Entry;
+use super::file_rollback::FileRollback;
 use crate::config::Config;
-use crate::file_rollback::FileRollback;
+use crate::files::write_durably;
 use crate::node_key::SealedKey;
 
 const FILE: &str = "bootstrap.json";
@@ -235,17 +236,4 @@ impl Disk for Record {
         self.standing = standing.clone();
         self.write().map_err(|failure| failure.to_string())
     }
-}
-
-/// Replaces a file in one step. Also syncs the directories above it, which may be new.
-pub fn write_durably(path: &Path, content: &[u8], mode: u32) -> Result<(), Failure> {
-    let written = AtomicFile::with_mode(path, mode).and_then(|file| file.write(content));
-    let path = written
-        .and_then(|()| fs::canonicalize(path))
-        .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))?;
-    for above in path.ancestors().skip(2) {
-        // This process cannot have created a directory that it may not read.
-        let _ = fs::File::open(above).and_then(|above| above.sync_all());
-    }
-    Ok(())
 }

@@ -12,11 +12,9 @@ use keyward_service::Kms;
 use keyward_terminal::{Failure, shutdown_signal};
 use tokio::sync::{oneshot, watch};
 
+use super::RunMode;
 use crate::notify;
-use crate::server::RunMode;
 
-/// The largest `node.drain_seconds`.
-pub const DRAIN_SECONDS_MAX: u32 = 600;
 /// The default drain time of a node that receives health checks. With its defaults, HAProxy notices
 /// an unready node after 6 s.
 const DRAIN_DEFAULT: Duration = Duration::from_secs(10);

@@ -91,11 +91,11 @@ impl BootstrapSection {
         Ok(())
     }
 
-    pub(super) fn operator(&self) -> Result<PrincipalArn, Failure> {
+    pub(crate) fn operator(&self) -> Result<PrincipalArn, Failure> {
         self.user("operator")
     }
 
-    pub(super) fn backup(&self) -> Result<PrincipalArn, Failure> {
+    pub(crate) fn backup(&self) -> Result<PrincipalArn, Failure> {
         self.user("backup")
     }
 

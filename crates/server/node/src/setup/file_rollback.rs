@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 use keyward_roots::RootSpec;
 use keyward_terminal::Failure;
 
+use super::record::Record;
 use crate::config::Config;
-use crate::setup::record::Record;
 
 /// The directory in which a restore fills the stores, in the data directory.
 const DRAFT_DIRECTORY: &str = ".restoring";
