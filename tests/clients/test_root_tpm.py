@@ -137,6 +137,21 @@ def test_a_region_is_founded_and_joined_with_tpm_roots(site, tpm):
     assert len({root["Root"] for root in roots if root["Root"].startswith("tpm:")}) == 2
 
 
+def test_a_node_joins_with_a_weaker_root_only_if_an_operator_admits_its_kind(site, tpm):
+    first = site.machine(section(tpm)).initialize()
+    invitation = first("cluster invite")["Token"]
+    passphrase = write_secret(site.directory / "passphrase", "correct horse battery staple")
+    plain = site.machine()
+    derived = site.machine({"provider": "passphrase", "params": "root.params", "credential": passphrase})
+    for machine in [plain, derived]:
+        assert "is weaker than the tpm root of node 1" in machine.fails("cluster join", stdin=invitation)
+    assert len(first("root list")["Roots"]) == 1
+
+    first("root admit tpm passphrase")
+    assert "admits no root of the kind file" in plain.fails("cluster join", stdin=invitation)
+    assert derived("cluster join", stdin=invitation)["NodeId"] == 2
+
+
 def test_pcrs_bind_a_root_and_no_password_gets_around_them(node, tpm, tmp_path):
     path = tmp_path / "root.tpm"
     node(add(path, tpm.socket, "--pcrs 7,0,16"))

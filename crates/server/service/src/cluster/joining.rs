@@ -128,7 +128,7 @@ impl<E: NodeEnv> Cluster<E> {
             )));
         }
         if let Some(root) = root.and_then(|id| id.parse::<keyward_hsm::RootId>().ok()) {
-            state.root_kinds.check(root.provider())?;
+            state.check_joining_root(root.provider())?;
         }
         let offset_from = |now: i64| clock_ms.map_or(0, |clock| clock.saturating_sub(now));
         let offset_ms = match self.host.node.median_clock() {

@@ -147,6 +147,10 @@ impl<E: NodeEnv> Cluster<E> {
                 "node {node} was removed: join under a new id (`keyward cluster invite`)"
             )));
         }
+        // A learner that is added again has its copies of the domain keys already.
+        if !self.host.node.state().has_admitted(node) {
+            self.host.node.state().check_joining_root(root.provider())?;
+        }
         self.host.change(deadline, Command::RegisterRoot { root: root.clone(), node }).await?;
         // Meanwhile, an upgrade can have been finalized, or the invitation can have ended. From now
         // on, an upgrade needs this node, and its invitation is kept.

@@ -60,11 +60,39 @@ fn strength(root: &Root) -> u8 {
 }
 
 impl ClusterPart {
+    /// Returns the weakest root of the node that is protected best.
+    fn root_to_match(&self) -> Option<&Root> {
+        let of_node = |root: &Root| self.roots_of(root.node).min_by_key(|it| strength(it));
+        self.roots.values().filter_map(of_node).max_by_key(|it| strength(it))
+    }
+
+    /// Checks the provider of a new node's root. Unless an operator has admitted its kind by name, it must
+    /// be as strong as the members' roots.
+    ///
+    /// # Errors
+    /// The root would make the Region's keys easier to steal.
+    pub fn check_joining_root(&self, provider: &str) -> Result<(), KmsError> {
+        self.root_kinds.check(provider)?;
+        match self.root_to_match() {
+            Some(best)
+                if self.root_kinds.names.is_empty()
+                    && root_kinds::strength(provider) < strength(best) =>
+            {
+                let (node, kind) = (best.node, best.id.provider());
+                Err(KmsError::validation(format!(
+                    "the new node's root of the kind {provider:.40} is weaker than the {kind} root of node {node}, \
+                     and any one root opens every key: name a provider as strong in the new node's [root] \
+                     (docs/operate/roots.md). An operator accepts the weaker kind with `keyward root admit {kind} {provider:.40}`"
+                )))
+            }
+            _ => Ok(()),
+        }
+    }
+
     /// Returns the roots of members that the Region would not admit now. If it admits all kinds, returns
     /// those that are weaker than all roots of another node.
     pub fn roots_not_admitted(&self) -> impl Iterator<Item = &Root> {
-        let of_node = |root: &Root| self.roots_of(root.node).map(strength).min();
-        let needed = self.roots.values().filter_map(of_node).max().unwrap_or(0);
+        let needed = self.root_to_match().map_or(0, strength);
         self.roots.values().filter(move |root| match self.root_kinds.names.is_empty() {
             true => strength(root) < needed,
             false => !self.root_kinds.names.contains(root.id.provider()),
