@@ -25,7 +25,7 @@ def root(request, tmp_path):
         yield {"provider": "passphrase", "params": "root.params", "credential": credential}
     else:
         with Swtpm() as tpm:
-            yield {"provider": "tpm", "path": "root.tpm", "device": tpm.socket}
+            yield {"provider": "tpm", "path": "root.tpm", "device": tpm.socket, "pcrs": [7]}
 
 
 def join(site, first, root=FILE_ROOT):

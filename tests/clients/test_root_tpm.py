@@ -43,11 +43,12 @@ def node(shared_node):
 
 
 def section(tpm, **options):
-    return {"provider": "tpm", "path": "root.tpm", "device": tpm.socket} | options
+    return {"provider": "tpm", "path": "root.tpm", "device": tpm.socket, "pcrs": []} | options
 
 
 def add(path, device, options=""):
-    return f"root add 1 tpm --path {path} --device {device} {options}"
+    choice = "" if "--pcrs" in options else "--any-boot-state"
+    return f"root add 1 tpm --path {path} --device {device} {choice} {options}"
 
 
 @contextlib.contextmanager
@@ -128,7 +129,7 @@ def test_a_region_is_founded_and_joined_with_tpm_roots(site, tpm):
     assert claimed.returncode == 0, claimed.stderr + first.log.read_text()
     (files / "certificate.pem").rename(files / "operator.pem")
     with Swtpm(next(site.ports)) as other:
-        second = site.machine({"provider": "tpm", "path": "root.tpm", "port": other.port})
+        second = site.machine({"provider": "tpm", "path": "root.tpm", "port": other.port, "pcrs": []})
         second("cluster join", stdin=first("cluster invite")["Token"])
         second.operator = files
         second.start()
@@ -150,6 +151,18 @@ def test_a_node_joins_with_a_weaker_root_only_if_an_operator_admits_its_kind(sit
     first("root admit tpm passphrase")
     assert "admits no root of the kind file" in plain.fails("cluster join", stdin=invitation)
     assert derived("cluster join", stdin=invitation)["NodeId"] == 2
+
+
+def test_a_new_root_needs_a_choice_of_the_boot_state_and_an_existing_one_does_not(site, node, tpm, tmp_path):
+    path, undecided = tmp_path / "added.tpm", {"provider": "tpm", "path": "root.tpm", "device": tpm.socket}
+    without_choice = f"root add 1 tpm --path {path} --device {tpm.socket}"
+    assert "--any-boot-state" in node.fails(without_choice) and not path.exists()
+    first = site.machine(undecided)
+    assert "pcrs = [0, 7]" in first.fails("cluster init") and not (first.directory / "root.tpm").exists()
+
+    node(f"root remove 1 {node(add(path, tpm.socket))['RootId']}")
+    node(without_choice)
+    node.wait_for("tpm:", "healthy")
 
 
 def test_pcrs_bind_a_root_and_no_password_gets_around_them(node, tpm, tmp_path):

@@ -77,6 +77,15 @@ def test_a_wrong_description_gets_its_position_and_nothing_is_written(fleet, old
     assert [it.name for it in fleet.region.iterdir()] == ["region.toml"]
 
 
+def test_no_kit_is_made_for_a_tpm_without_a_choice_of_the_boot_state(fleet):
+    fleet.describe([FIRST], 'provider = "tpm"')
+    assert "pcrs = [0, 7]" in fleet.fails("setup kits region") and not (fleet.region / "kits").exists()
+    fleet.describe([FIRST], 'provider = "tpm"\npcrs = []')
+    fleet("setup kits region")
+    fleet(fleet.installation(FIRST))
+    assert tomllib.loads(fleet.config(FIRST).read_text())["root"]["pcrs"] == []
+
+
 def test_no_kit_has_the_operators_key_or_the_recovery_key_and_each_installs_once(fleet):
     fleet.found([FIRST])
     secrets = [max((fleet.region / name).read_text().split(), key=len) for name in ["operator.key", "backup.key"]]

@@ -29,7 +29,7 @@ pub enum RootCommand {
   keyward root add 2 file --path /etc/keyward/second.key
   keyward root add 2 pkcs11 --module /usr/lib/softhsm/libsofthsm2.so --token-label keyward --key-label root-2 \\
       --pin-file /etc/keyward/pin
-  keyward root add 2 tpm --path /etc/keyward/root.tpm
+  keyward root add 2 tpm --path /etc/keyward/root.tpm --pcrs 0,7
   keyward root add 2 aws-kms --path /etc/keyward/root.kms --credentials-file /etc/keyward/root.credentials \\
       --key-arn arn:aws:kms:us-east-1:111122223333:alias/keyward-root
   keyward root add 2 shamir --path /etc/keyward/shares.root --needed 2 \\
@@ -75,6 +75,10 @@ async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, F
         RootSpec::Shamir(root) => {
             root.shares = Some(u8::try_from(root.keepers.len()).unwrap_or(u8::MAX));
             root.keepers.clone()
+        }
+        RootSpec::Tpm(root) if root.any_boot_state => {
+            root.pcrs = Some(Vec::new());
+            Vec::new()
         }
         _ => Vec::new(),
     };

@@ -65,6 +65,11 @@ pub trait RootOptions {
     /// fails if the memory for the root key cannot be locked. Blocks.
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure>;
 
+    /// Fails if the options lack a choice that a new root needs.
+    fn check_new(&self) -> Result<(), Failure> {
+        Ok(())
+    }
+
     /// Returns the paths in these options.
     fn paths(&mut self) -> Vec<&mut PathBuf>;
 
@@ -115,6 +120,11 @@ impl RootSpec {
     /// Opens the root. With `create`, creates it if it does not exist. Blocks.
     pub fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
         self.options().open(create, allow_unlocked)
+    }
+
+    /// Fails if the options lack a choice that a new root needs.
+    pub fn check_new(&self) -> Result<(), Failure> {
+        self.options().check_new()
     }
 
     /// Returns the paths in the options.

@@ -41,11 +41,14 @@ pub struct TpmOptions {
     #[arg(long)]
     pub port: Option<u16>,
     /// PCRs (0 to 23, SHA-256) that must keep their present values. Updates of the firmware or the
-    /// boot loader change them
+    /// boot loader change them. A new root needs this choice, and with an empty list any system that boots opens it
     #[arg(long, value_name = "NUMBER,...", value_delimiter = ',')]
     #[arg(value_parser = clap::value_parser!(u8).range(0..=23))]
-    #[serde(default)]
-    pub pcrs: Vec<u8>,
+    pub pcrs: Option<Vec<u8>>,
+    /// Bind no PCRs, so that any system that boots on the machine opens the root
+    #[arg(long, conflicts_with = "pcrs")]
+    #[serde(skip)]
+    pub any_boot_state: bool,
     /// File with mode 0600 that holds the password of the TPM's owner, if it has one
     #[arg(long, value_name = "FILE")]
     pub owner_password_file: Option<PathBuf>,
@@ -63,23 +66,37 @@ impl TpmOptions {
 }
 
 impl RootOptions for TpmOptions {
+    fn check_new(&self) -> Result<(), Failure> {
+        self.pcrs.is_some().ok_or_else(|| {
+            Failure::new("a new TPM root needs a choice of the boot state that opens it").next(
+                "bind it to the firmware and to Secure Boot with `--pcrs 0,7`, or with `pcrs = [0, 7]` in [root]. To let \
+                 any system that boots on the machine open it, use `--any-boot-state`, or `pcrs = []`",
+            )
+        })
+    }
+
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {
         if self.device.is_some() && self.port.is_some() {
             return Err(Failure::new("name the TPM with either device or port"));
         }
-        let mut options = self.clone();
-        options.pcrs.sort_unstable();
-        options.pcrs.dedup();
+        let is_new = create && !self.path.exists();
+        if is_new {
+            self.check_new()?;
+        }
+        let mut pcrs = self.pcrs.clone().unwrap_or_default();
+        pcrs.sort_unstable();
+        pcrs.dedup();
         let timeout = blocking::timeout(self.timeout_seconds)?;
         let tpm = Box::new(TpmSealer {
-            options,
+            options: self.clone(),
+            pcrs,
             timeout,
             probing: Mutex::new(None),
             rest_until: Arc::default(),
             warning: OnceLock::new(),
         });
         let (path, entropy) = (&self.path, RealEnv.entropy());
-        match create && !path.exists() {
+        match is_new {
             true => blocking::open(TpmRoot::create(path, tpm, entropy, allow_unlocked)),
             false => blocking::open(TpmRoot::open(path, tpm, entropy, allow_unlocked)),
         }
@@ -103,6 +120,8 @@ type Running<T> = oneshot::Receiver<Result<T, RootError>>;
 
 struct TpmSealer {
     options: TpmOptions,
+    /// Sorted, and each once.
+    pcrs: Vec<u8>,
     timeout: Duration,
     /// A call that its caller stopped waiting for. The next caller takes its result. So a TPM that
     /// hangs costs one thread, and one that is slower than a probe's timeout still passes probes.
@@ -181,7 +200,7 @@ impl TpmSealer {
     }
 
     fn pcrs(&self) -> String {
-        format!("{:?}", self.options.pcrs)
+        format!("{:?}", self.pcrs)
     }
 
     fn sealed(&self, binding: &RootBinding) -> Result<Sealed, RootError> {
@@ -206,7 +225,7 @@ impl TpmSealer {
             storage_key: bytes("storage_key")?,
             public: bytes("public")?,
             private: bytes("private")?,
-            pcrs: self.options.pcrs.clone(),
+            pcrs: self.pcrs.clone(),
         })
     }
 }
@@ -214,7 +233,7 @@ impl TpmSealer {
 impl Sealer for TpmSealer {
     fn seal(&self, secret: SecretVec) -> RootFuture<'_, RootBinding> {
         Box::pin(async move {
-            let pcrs = self.options.pcrs.clone();
+            let pcrs = self.pcrs.clone();
             let mut call = self.start(move |tpm| tpm.seal(secret.expose(), &pcrs))?;
             let sealed = self.wait(&mut call).await??;
             Ok(RootBinding::from([

@@ -14,10 +14,10 @@ use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_list};
 use keyward_terminal::{ConnectArgs, Failure, pem, row};
 
-use super::description::FRONT;
+use super::description::{Description, FRONT};
 use super::directory::{CA, DESCRIPTION, Directory, JOB_CERTIFICATE, write_private};
 use super::kit::{INVITATION, Kit};
-use super::members;
+use super::{members, settings};
 use crate::cluster::prepare::prepare_files;
 
 const INVITATION_SECONDS: u32 = 3600;
@@ -70,6 +70,7 @@ pub async fn kits(connect: &ConnectArgs, args: &KitsArgs) -> Result<(), Failure>
             ))
             .next("for a new Region, omit the option. Otherwise put the Region's CA file there"));
         }
+        check_new_root(&directory.description)?;
         prepare_files(directory.path())?;
         write_plain(&directory)?;
     } else if args.offline {
@@ -93,6 +94,11 @@ pub async fn kits(connect: &ConnectArgs, args: &KitsArgs) -> Result<(), Failure>
         );
     }
     Ok(())
+}
+
+/// Fails if a new node of this description could not create its root.
+fn check_new_root(description: &Description) -> Result<(), Failure> {
+    settings::config(description, &description.nodes[0]).map_err(Failure::new)?.root.check_new()
 }
 
 /// Returns the nodes that it has invited.
@@ -144,6 +150,9 @@ async fn with_region(
             members::Today { description: described.clone(), differences: Vec::new() }
         }
     };
+    if !invited.is_empty() {
+        check_new_root(&today.description)?;
+    }
     if let Some(node) = lost {
         client.call(v1::RemoveNodeRequest { node_id: node.node_id }).await?;
         errln!("node {} was removed. {}", node.node_id, AFTER_REMOVAL[0]);
