@@ -220,7 +220,8 @@ async fn a_machine_that_lost_its_disk_can_join_again() {
     region.wait_serving(3).await;
 }
 
-/// A joining node replays the log, and with it authorities that the Region has dropped since.
+/// A joining node replays the log, and with it authorities that the Region has dropped since. Dropping
+/// one needs a flag while a caller depends on it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_joins_after_more_removals_than_the_region_keeps_authorities() {
     let region = Region::start(1);
@@ -230,6 +231,20 @@ async fn a_node_joins_after_more_removals_than_the_region_keeps_authorities() {
     for _ in 0..1000 {
         create_key(&client).await.expect("a key");
     }
+    let create_user = |name: &str| {
+        let (arn, out) =
+            (format!("arn:aws:iam::111122223333:user/{name}"), region.dir.path().join(name));
+        region.run_ok(&[
+            "principal",
+            "create",
+            &arn,
+            "--kind",
+            "user",
+            "--out",
+            &out.display().to_string(),
+        ]);
+    };
+    create_user("idle");
     for removals in 0..FORMER_AUTHORITIES_MAX + 3 {
         let token = invite(&region);
         let (joined, text) = join(&region, &token, 8, None);
@@ -237,7 +252,30 @@ async fn a_node_joins_after_more_removals_than_the_region_keeps_authorities() {
         fs::remove_dir_all(region.dir.path().join("new-node")).expect("removed");
         // This also fetches the current CA file.
         region.run_ok(&["certificate", "renew", "--force"]);
-        region.run_ok(&["cluster", "remove", &decoded(&token).node_id.to_string()]);
+        let node = decoded(&token).node_id.to_string();
+        let mut removal = vec!["cluster", "remove", &node];
+        if removals == FORMER_AUTHORITIES_MAX {
+            let authority = region.run_ok(&["cluster", "ca"]);
+            for command in [&removal[..], &["secrets", "replace", "--yes"]] {
+                let error = region.run_err_as("operator", command);
+                assert!(
+                    error.contains("user/idle") && error.contains("--end-old-certificates"),
+                    "{error}"
+                );
+                assert!(
+                    !error.contains("user/operator") && !error.contains("user/late"),
+                    "{error}"
+                );
+            }
+            assert_eq!(region.run_ok(&["cluster", "ca"]), authority);
+        }
+        if removals >= FORMER_AUTHORITIES_MAX {
+            removal.push("--end-old-certificates");
+        }
+        region.run_ok(&removal);
+        if removals == 0 {
+            create_user("late");
+        }
     }
 }
 

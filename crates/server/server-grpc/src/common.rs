@@ -253,6 +253,14 @@ fn parse_timeout(text: &str) -> Option<Duration> {
     }
 }
 
+/// Converts the field `EndOldCertificates`.
+pub(crate) fn old_certificates(may_end: Option<bool>) -> keyward_service::OldCertificates {
+    match may_end {
+        Some(true) => keyward_service::OldCertificates::MayEnd,
+        _ => keyward_service::OldCertificates::MustStay,
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

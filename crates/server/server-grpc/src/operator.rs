@@ -209,7 +209,10 @@ impl Handlers {
     }
 
     pub async fn remove_node(&self, call: OperatorCall, r: &v1::RemoveNodeRequest) -> Handled {
-        self.kms.cluster.remove_node(call, r.node_id).await
+        self.kms
+            .cluster
+            .remove_node(call, r.node_id, crate::common::old_certificates(r.end_old_certificates))
+            .await
     }
 
     pub async fn retire_node(&self, call: OperatorCall, r: &v1::RetireNodeRequest) -> Handled {

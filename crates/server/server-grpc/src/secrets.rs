@@ -34,7 +34,10 @@ impl Handlers {
         call: OperatorCall,
         r: &v1::ReplaceSecretsRequest,
     ) -> Handled {
-        self.kms.secrets.replace(call, r.number).await
+        self.kms
+            .secrets
+            .replace(call, r.number, crate::common::old_certificates(r.end_old_certificates))
+            .await
     }
 
     pub async fn get_secret_replacement(

@@ -396,7 +396,7 @@ async fn a_removed_node_may_only_ask_whether_it_is_a_member() {
     server
         .kms
         .operate("RemoveNode", &server.operator, TIMEOUT, |call| {
-            server.kms.cluster.remove_node(call, 2)
+            server.kms.cluster.remove_node(call, 2, keyward_service::OldCertificates::MustStay)
         })
         .await
         .unwrap();

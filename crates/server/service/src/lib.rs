@@ -58,7 +58,9 @@ pub use audit::budgets::RecordBudget;
 pub use audit::{Audit, Trace, uuid};
 pub use buckets::bucket::BucketStats;
 pub use certificates::Certificates;
-pub use certificates::authority::{RegionAuthority, new_authority_key, open_authority};
+pub use certificates::authority::{
+    OldCertificates, RegionAuthority, new_authority_key, open_authority,
+};
 pub use certificates::expiry::{Expiries, Expiry, operators_expire};
 pub use certificates::families::ListedFamily;
 pub use certificates::node_certificate::NodeCredentials;

@@ -16,6 +16,7 @@ use keyward_state::{
 
 use crate::access::call::OperatorCall;
 use crate::certificates::Certificates;
+use crate::certificates::authority::OldCertificates;
 use crate::errors::{hsm_error, invalid_state, not_initialized};
 use crate::host::{Host, STEP_TIMEOUT};
 use crate::links::RegionLinks;
@@ -56,7 +57,13 @@ impl<E: NodeEnv> Secrets<E> {
     }
 
     /// Begins the replacement with this number, unless it has begun.
-    pub async fn replace(&self, call: OperatorCall, number: u64) -> Result<(), KmsError> {
+    pub async fn replace(
+        &self,
+        call: OperatorCall,
+        number: u64,
+        old: OldCertificates,
+    ) -> Result<(), KmsError> {
+        self.certificates.check_replacement(&call.state, old, "secrets replace")?;
         // The replacement belongs to the history that a recovery begins, without the lost nodes.
         self.host.until_recovered(call.deadline).await?;
         // The new domain key would wait for such a node, while the Region has no recovery key.

@@ -76,6 +76,9 @@ CA file.")]
     Remove {
         /// Id of the node
         node: u64,
+        /// Go on although this locks out the callers whose certificates are from the oldest former CA
+        #[arg(long)]
+        end_old_certificates: bool,
     },
     /// Transfer leadership to another node
     Transfer {
@@ -129,8 +132,9 @@ impl MembersCommand {
                     ),
                 );
             }
-            Self::Remove { node } => {
-                let request = v1::RemoveNodeRequest { node_id: node };
+            Self::Remove { node, end_old_certificates } => {
+                let end_old_certificates = end_old_certificates.then_some(true);
+                let request = v1::RemoveNodeRequest { node_id: node, end_old_certificates };
                 operator()?.call(request).await?;
                 match format {
                     Format::Table => {

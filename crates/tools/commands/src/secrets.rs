@@ -31,6 +31,9 @@ pub enum SecretsCommand {
         /// Begin again although a replacement is incomplete, because its new secrets are exposed too
         #[arg(long)]
         restart: bool,
+        /// Go on although this locks out the callers whose certificates are from the oldest former CA
+        #[arg(long)]
+        end_old_certificates: bool,
     },
     /// Show what the last replacement still needs, and which CA files, access keys, credentials and
     /// KMS keys you must replace yourself. Exits with 1 while it is incomplete
@@ -41,7 +44,7 @@ pub enum SecretsCommand {
 impl SecretsCommand {
     pub async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
         let mut last = last_replacement(client).await?;
-        if let Self::Replace { yes, restart } = self {
+        if let Self::Replace { yes, restart, end_old_certificates } = self {
             // The snapshot from which a Region was restored has the secrets of its replacement.
             let open =
                 last.as_ref().filter(|it| !it.open_steps.is_empty() && !it.of_earlier_history);
@@ -51,7 +54,13 @@ impl SecretsCommand {
                      --restart.",
                     date(open.began_at.as_ref())
                 ),
-                None => begin(client, last.as_ref().map_or(0, |it| it.number) + 1, yes).await?,
+                None => {
+                    let request = v1::ReplaceSecretsRequest {
+                        number: last.as_ref().map_or(0, |it| it.number) + 1,
+                        end_old_certificates: end_old_certificates.then_some(true),
+                    };
+                    begin(client, request, yes).await?;
+                }
             }
             last = with_spinner("replacing the secrets", after_automatic_steps(client)).await?;
         }
@@ -65,11 +74,14 @@ async fn last_replacement(client: &Client) -> Result<Option<v1::SecretReplacemen
     Ok(response.last)
 }
 
-async fn begin(client: &Client, number: u64, is_confirmed: bool) -> Result<(), Failure> {
+async fn begin(
+    client: &Client,
+    request: v1::ReplaceSecretsRequest,
+    is_confirmed: bool,
+) -> Result<(), Failure> {
     if !is_confirmed {
         confirm(client).await?;
     }
-    let request = v1::ReplaceSecretsRequest { number };
     // The client repeats this call only if it was certainly not sent, because under the two-person
     // rule a second call would need another approval.
     client.call(request).await?;

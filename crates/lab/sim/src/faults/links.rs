@@ -185,7 +185,7 @@ fn request_removal(sim: &Arc<Simulation>, rng: &mut SimRng, healthy: &[usize]) {
     drop(cluster.world.spawn_in(HARNESS, async move {
         if kms
             .operate("RemoveNode", &operator(), REMOVAL_TIMEOUT, |call| {
-                kms.cluster.remove_node(call, removed)
+                kms.cluster.remove_node(call, removed, keyward_service::OldCertificates::MustStay)
             })
             .await
             .is_ok()

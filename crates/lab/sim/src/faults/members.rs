@@ -238,7 +238,9 @@ async fn remove_again(sim: &Simulation, rng: &mut SimRng, machine: usize) {
     drop(sim.cluster.world.spawn_in(running.process, async move {
         // The call may fail, like any operator's call during faults.
         let _ = kms
-            .operate("RemoveNode", &operator(), timeout, |call| kms.cluster.remove_node(call, node))
+            .operate("RemoveNode", &operator(), timeout, |call| {
+                kms.cluster.remove_node(call, node, keyward_service::OldCertificates::MustStay)
+            })
             .await;
     }));
 }

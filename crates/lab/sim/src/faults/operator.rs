@@ -62,7 +62,7 @@ impl<'a> Operator<'a> {
         loop {
             let removed = self.try_once(move |kms| async move {
                 kms.operate("RemoveNode", &operator(), TIMEOUT, |call| {
-                    kms.cluster.remove_node(call, node)
+                    kms.cluster.remove_node(call, node, keyward_service::OldCertificates::MustStay)
                 })
                 .await
             });

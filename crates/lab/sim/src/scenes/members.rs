@@ -79,8 +79,11 @@ impl SceneContext {
             kms.operate("RemoveNode", &operator(), TIMEOUT, |call| {
                 // As on a leader to which another node has passed the call, after announcing it.
                 let cluster = std::sync::Arc::clone(&kms.cluster);
-                let removal =
-                    SimRuntime::spawn(async move { cluster.remove_node(call, node).await });
+                let removal = SimRuntime::spawn(async move {
+                    cluster
+                        .remove_node(call, node, keyward_service::OldCertificates::MustStay)
+                        .await
+                });
                 async move { removal.await.expect("the process lives") }
             })
             .await

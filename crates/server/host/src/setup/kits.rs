@@ -154,7 +154,9 @@ async fn with_region(
         check_new_root(&today.description)?;
     }
     if let Some(node) = lost {
-        client.call(v1::RemoveNodeRequest { node_id: node.node_id }).await?;
+        client
+            .call(v1::RemoveNodeRequest { node_id: node.node_id, end_old_certificates: None })
+            .await?;
         errln!("node {} was removed. {}", node.node_id, AFTER_REMOVAL[0]);
         errln!("Give every client the new {}.", directory.file(CA).display());
     }

@@ -4,13 +4,23 @@ use std::time::Duration;
 
 use keyward_authority::{Authority, IssuedCertificate, succession_chain};
 use keyward_hsm::{AuthorityKey, RegionKey};
+use keyward_model::limits::FORMER_AUTHORITIES_MAX;
 use keyward_model::{KmsError, PrincipalArn, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_state::{Command, FormerAuthority, SealedToken, State};
 
 use super::Certificates;
 use crate::access::call::OperatorCall;
-use crate::errors::{hsm_error, internal_error, not_initialized};
+use crate::errors::{hsm_error, internal_error, invalid_state, not_initialized};
+
+/// What happens to the valid certificates of a former authority that the Region must drop for a new one.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum OldCertificates {
+    /// The call fails instead.
+    MustStay,
+    /// They end.
+    MayEnd,
+}
 
 /// An authority whose key stays in the HSM.
 pub type RegionAuthority = Authority<AuthorityKey>;
@@ -94,6 +104,31 @@ impl<E: NodeEnv> Certificates<E> {
     /// Returns the certificate (DER) of the Region's current authority.
     pub fn ca_certificate(&self, call: &OperatorCall) -> Result<Vec<u8>, KmsError> {
         Ok(call.state.region.as_ref().ok_or_else(not_initialized)?.ca_certificate.clone())
+    }
+
+    /// Fails if a replacement of the authority would end certificates that must stay valid. `command` is
+    /// the one that asks for it.
+    pub(crate) fn check_replacement(
+        &self,
+        state: &State,
+        old: OldCertificates,
+        command: &str,
+    ) -> Result<(), KmsError> {
+        const NAMED_MAX: usize = 10;
+        let principals = state.principals_of_oldest_authority(self.host.now());
+        if principals.is_empty() || old == OldCertificates::MayEnd {
+            return Ok(());
+        }
+        let mut named = Vec::from_iter(principals.iter().take(NAMED_MAX).map(ToString::to_string));
+        if principals.len() > NAMED_MAX {
+            named.push(format!("and {} more", principals.len() - NAMED_MAX));
+        }
+        Err(invalid_state(format!(
+            "nothing was changed, because the Region would drop the oldest of its {FORMER_AUTHORITIES_MAX} former CAs, \
+             and lock out certificates of {}: let these callers run `keyward certificate renew --force`, which also \
+             updates their CA files, or revoke their certificates. To lock them out, run `keyward {command} --end-old-certificates`",
+            named.join(", ")
+        )))
     }
 
     /// Replaces the Region's authority, because the node that is being removed knows its private

@@ -14,6 +14,7 @@ use super::joining::was_invited;
 use super::status::STATUS_TIMEOUT;
 use super::upgrade::check_joining_version;
 use crate::access::call::OperatorCall;
+use crate::certificates::authority::OldCertificates;
 use crate::errors::{internal_error, invalid_state, membership_error};
 use crate::host::STEP_TIMEOUT;
 use crate::identities::guarded_shares::check_stays_unlockable;
@@ -41,7 +42,19 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Removes a node from the Region.
-    pub async fn remove_node(&self, call: OperatorCall, node: NodeId) -> Result<(), KmsError> {
+    pub async fn remove_node(
+        &self,
+        call: OperatorCall,
+        node: NodeId,
+        old: OldCertificates,
+    ) -> Result<(), KmsError> {
+        if call.state.roots_of(node).next().is_some() {
+            self.certificates.check_replacement(
+                &call.state,
+                old,
+                &format!("cluster remove {node}"),
+            )?;
+        }
         self.host.run_on_leader(LeaderCommand::RemoveNode { node }, call.deadline).await.map(drop)
     }
 

@@ -5,15 +5,17 @@
 //! authority is valid only if it is registered: a caller's certificate with its principal, a node's
 //! certificate in the part `cluster`.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use keyward_model::limits::FORMER_AUTHORITIES_MAX;
-use keyward_model::{KmsError, Region, RegionVersion, Timestamp};
+use keyward_model::{KmsError, PrincipalArn, Region, RegionVersion, Timestamp};
 use keyward_sealed::SealedToken;
 
 use super::rows::FormerAuthority;
 use crate::certificates::CertificatesPart;
 use crate::cluster::rows::RegionFacts;
+use crate::identities::rows::{CertificateRecord, Principal};
 use crate::links::bounds::check_authority_size;
 use crate::links::rows::PeerRegion;
 use crate::outcome::{DONE, Outcome};
@@ -21,6 +23,41 @@ use crate::tx::Tx;
 
 /// How long a replaced authority is kept: as long as the longest certificate of a caller is valid.
 const FORMER_KEPT_MS: i64 = 398 * Timestamp::DAY_MS;
+
+impl CertificatesPart {
+    /// Returns the principals that may lose a valid certificate, which they have not renewed, if the Region
+    /// replaces its authority now. It then drops the oldest former one.
+    #[must_use]
+    pub fn principals_of_oldest_authority(&self, now: Timestamp) -> Vec<&PrincipalArn> {
+        let former = self.former_authorities.get(&self.region_id());
+        let Some([oldest, ..]) =
+            former.filter(|it| it.len() >= FORMER_AUTHORITIES_MAX).map(|it| &it[..])
+        else {
+            return Vec::new();
+        };
+        let has_old_family = |principal: &&Arc<Principal>| {
+            let valid = || principal.certificates.iter().filter(|(_, it)| it.is_valid(now));
+            let later: BTreeSet<_> = valid()
+                .filter(|(serial, it)| self.earliest_issue(principal, serial, it) > oldest.replaced)
+                .map(|(serial, it)| it.family_or(serial))
+                .collect();
+            valid().any(|(serial, it)| !later.contains(it.family_or(serial)))
+        };
+        self.principals().filter(has_old_family).map(|principal| &principal.arn).collect()
+    }
+
+    /// Returns a time before which a certificate cannot have been issued. Its record names no issuer.
+    fn earliest_issue(
+        &self,
+        principal: &Principal,
+        serial: &[u8],
+        record: &CertificateRecord,
+    ) -> Timestamp {
+        let lifetime_ms = record.lifetime_seconds.map_or(FORMER_KEPT_MS, |it| i64::from(it) * 1000);
+        let family = self.family_of(principal, serial).map_or(principal.created, |it| it.issued);
+        family.max(Timestamp(record.not_after.0 - lifetime_ms))
+    }
+}
 
 impl Tx<'_, CertificatesPart> {
     pub(crate) fn replace_authority(

@@ -12,7 +12,7 @@ use keyward_terminal::{Failure, fields, pem, replace_file};
 /// What clients should do after a node was removed.
 pub const AFTER_REMOVAL: [&str; 5] = [
     "The Region has a new certificate authority, because that node knows the key of the former one.",
-    "Nodes update their own CA files. A caller's certificate outlives 16 removals, so renew it before the 17th.",
+    "Nodes update their own CA files.",
     "Give every client the new CA file: `keyward cluster ca --out ca.pem`.",
     "Until then the removed node could pose as the Region to it. A client with the previous file still connects.",
     "Older files can fail, and from the tenth removal on Java needs a setting: see \"Former CAs\" in docs/reference/certificates.md.",
