@@ -86,6 +86,26 @@ def test_no_kit_is_made_for_a_tpm_without_a_choice_of_the_boot_state(fleet):
     assert tomllib.loads(fleet.config(FIRST).read_text())["root"]["pcrs"] == []
 
 
+def test_replacing_the_front_ends_what_the_former_one_has(fleet):
+    fleet.found([FIRST])
+    files = fleet.directory / "front/var/lib/keyward-backup"
+
+    def backs_up(directory):
+        credentials = {"KEYWARD_CERT": f"{directory}/backup.pem", "KEYWARD_KEY": f"{directory}/backup.key"}
+        region = {name: fleet.variables()[name] for name in ["KEYWARD_ENDPOINTS", "KEYWARD_CA"]}
+        return fleet.run(f"backup run --to {fleet.store}", None, **region, **credentials).returncode == 0
+
+    fleet.stop("job")
+    for number in range(2):
+        lost = shutil.copytree(files, fleet.directory / f"lost-{number}")
+        assert backs_up(lost)
+        fleet("setup kits region --replace front")
+        assert not backs_up(lost)
+        fleet(fleet.installation("front"))
+        assert (files / "backup.key").read_text() != (lost / "backup.key").read_text()
+        assert backs_up(files)
+
+
 def test_no_kit_has_the_operators_key_or_the_recovery_key_and_each_installs_once(fleet):
     fleet.found([FIRST])
     secrets = [max((fleet.region / name).read_text().split(), key=len) for name in ["operator.key", "backup.key"]]

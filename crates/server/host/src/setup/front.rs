@@ -152,12 +152,17 @@ scrape_configs:
     plan.keep_running("prometheus", has_news, "restart")
 }
 
-/// Returns whether the job has credentials afterwards. It renews its own, so those of a kit count only if they last longer.
+/// Returns whether the job has credentials afterwards. It renews its own, so those of a kit count only if they last longer,
+/// or if `--replace front` has revoked its own for a new key.
 fn credentials(plan: &mut Plan, kit: &Kit) -> Result<bool, Failure> {
     let path = |name: &str| format!("{}/{name}", job::DIRECTORY);
-    let end = |text: &str| keyward_connection::validity_of(text.as_bytes()).map(|(_, end)| end);
-    let present = plan.read(&path("backup.pem"))?.and_then(|it| end(&it));
-    let is_newer = kit.file("backup.pem").and_then(end) > present;
+    let validity = |text: &str| keyward_connection::validity_of(text.as_bytes());
+    let present = plan.read(&path("backup.pem"))?.and_then(|it| validity(&it));
+    let has_other_key =
+        plan.read(&path("backup.key"))?.as_deref().map(String::as_str) != kit.file("backup.key");
+    let is_newer = kit.file("backup.pem").and_then(validity).is_some_and(|(begins, ends)| {
+        present.is_none_or(|own| ends > own.1 || (has_other_key && begins >= own.0))
+    });
     let takes_ca = is_newer || plan.overwrite || !plan.path(path(CA)).exists();
     let own = [(CA, takes_ca), ("backup.key", is_newer), ("backup.pem", is_newer)];
     for (name, is_taken) in job::FILES.map(|(_, name)| (name, true)).into_iter().chain(own) {

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 use keyward_authority::{signing_request, signing_request_for};
+use keyward_backup::store::file_failure;
 use keyward_client::Client;
 use keyward_commands::certificates::{current_authority, follow_authority};
 use keyward_commands::cluster::ca_file::AFTER_REMOVAL;
@@ -29,7 +30,7 @@ pub struct KitsArgs {
     #[arg(value_name = "DIR")]
     directory: PathBuf,
     /// This node is lost for good: remove it from the Region, and invite a new machine of its name. With
-    /// `front`, issue a certificate for the backup job of a new machine
+    /// `front`, revoke the certificates of the backup job, and issue one for a new machine
     #[arg(long, value_name = "HOST", conflicts_with = "offline")]
     replace: Option<String>,
     /// Call no Region, because all its nodes are lost. The kits then have no invitations
@@ -209,9 +210,10 @@ async fn with_region(
     Ok(invited)
 }
 
-/// Gets a certificate for the job's key. The key stays, so that the call is the same after an approval.
+/// Gives the job a new key and its certificate, and revokes those that the former machine has.
 async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failure> {
-    let file = directory.file("backup.key");
+    // The key waits in this file, so that the call is the same after an approval.
+    let file = directory.file("backup/next.key");
     if !file.exists() {
         let (key, _) = signing_request().map_err(Failure::from_error)?;
         write_private(&file, pem::encode("PRIVATE KEY", &key).as_bytes())?;
@@ -223,14 +225,15 @@ async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failu
     let account = account.unwrap_or(keyward_node::BootstrapSection::default().account);
     let arn = format!("arn:aws:iam::{account}:user/backup");
     let known = keyward_commands::principals::all_principals(client).await?;
-    let certificate = match known.iter().find(|it| it.arn == arn) {
+    let known = known.iter().find(|it| it.arn == arn);
+    let certificate = match known {
         Some(other) if other.kinds != ["backup"] => {
             return Err(Failure::new(format!("{arn} is no backup identity"))
                 .next(format!("name another `account` in {DESCRIPTION}")));
         }
         Some(_) => {
             let issue = v1::IssueCertificateRequest {
-                arn,
+                arn: arn.clone(),
                 certificate_signing_request: request,
                 validity_in_days: None,
             };
@@ -239,7 +242,7 @@ async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failu
         None => {
             let (kinds, certificate_signing_request) = (vec!["backup".to_owned()], Some(request));
             let create = v1::CreatePrincipalRequest {
-                arn,
+                arn: arn.clone(),
                 kinds,
                 certificate_signing_request,
                 validity_in_days: None,
@@ -250,5 +253,11 @@ async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failu
     write_private(
         &directory.file(JOB_CERTIFICATE),
         pem::encode("CERTIFICATE", &certificate).as_bytes(),
-    )
+    )?;
+    std::fs::rename(&file, directory.file("backup.key")).map_err(file_failure("rename", &file))?;
+    for former in known.iter().flat_map(|it| &it.certificates).filter(|it| !it.revoked) {
+        let serial_number = former.serial_number.clone();
+        client.call(v1::RevokeCertificateRequest { arn: arn.clone(), serial_number }).await?;
+    }
+    Ok(())
 }
