@@ -447,6 +447,23 @@ def test_init_and_join_in_a_script(initialized):
     assert "this machine has a node" in site.fails(join, {})
 
 
+def test_join_completes_a_configuration_that_has_only_a_root(initialized):
+    site, config = initialized, initialized.directory / "two/keyward.toml"
+    address = f"127.0.0.1:{site.base + 2}"
+    join = f"cluster join invitation --config {config} --data two/data --address {address} --listen {address}"
+    config.parent.mkdir()
+    for text, why in [
+        ('provider = "file"', "line 1, column 1: missing field `path`"),
+        ('provider = "tpm"\npath = "a"', "pcrs"),
+    ]:
+        config.write_text(f"[root]\n{text}\n")
+        assert why in site.fails(join, {})
+        assert config.read_text() == f"[root]\n{text}\n"
+    config.write_text('[root]\nprovider = "file"\npath = "chosen.key"\n')
+    assert site.json(join, {})["NodeId"] == 2
+    assert address in config.read_text() and config.with_name("chosen.key").exists()
+
+
 @contextlib.contextmanager
 def forwarded(port, target, bytes_max=math.inf):
     """Forwards the connections to a port to another one, and closes each once it has carried that many bytes."""

@@ -7,6 +7,7 @@ use std::str::FromStr;
 
 use clap::Args;
 use keyward_client::host_and_port;
+use keyward_input::{Input, Kind};
 use keyward_model::Region;
 use keyward_node::config::{
     AuditSection, AwsSection, Config, ConfigSource, HsmSection, NodeSection, ObserveSection,
@@ -16,11 +17,12 @@ use keyward_node::setup::file_rollback::FileRollback;
 use keyward_node::setup::{absolute, create_directory};
 use keyward_roots::{FileOptions, RootSpec};
 use keyward_terminal::Failure;
+use serde::Deserialize;
 
 /// The settings for a node that has no configuration file yet.
 #[derive(Args, Clone, Debug)]
 pub struct NodeArgs {
-    /// The node's configuration file; if it does not exist, it is created from the options below
+    /// The node's configuration file; if it does not exist, or has only `[root]`, it is written from the options below
     #[arg(
         long,
         env = "KEYWARD_CONFIG",
@@ -79,16 +81,42 @@ fn wildcard(host: &str, port: u16) -> SocketAddr {
     }
 }
 
+/// A configuration file that has only `[root]`. The options give the rest.
+#[derive(Deserialize)]
+#[serde(deny_unknown_fields)]
+struct OnlyRoot {
+    root: RootSpec,
+}
+
+/// Returns the root for a configuration that is yet to be written, or `None` if the node has a whole one.
+fn root_to_write(path: &Path) -> Result<Option<RootSpec>, Failure> {
+    if !Config::exists(path) {
+        return Ok(Some(RootSpec::File(FileOptions { path: "root.key".into() })));
+    }
+    // Loading the configuration reports a file that cannot be read.
+    let Ok(text) = Input::file(path, Kind::CONFIGURATION).and_then(|it| it.text()) else {
+        return Ok(None);
+    };
+    if !text.parse::<toml::Table>().is_ok_and(|table| table.keys().eq(["root"])) {
+        return Ok(None);
+    }
+    let file: OnlyRoot =
+        toml::from_str(&text).map_err(|error| text.toml_error(error.span(), error.message()))?;
+    Ok(Some(file.root))
+}
+
 /// Returns the text of a configuration file with the options.
 fn config_text(
     args: &NodeArgs,
     path: &Path,
     region: &Region,
     timers: TimerProfile,
+    root: RootSpec,
 ) -> Result<String, Failure> {
     let address = or_variable(&args.address, ["KEYWARD_ADVERTISE", "KEYWARD_NODE_ADVERTISE"]);
     let address = address.ok_or_else(|| {
-        Failure::usage(format!("{} does not exist, and --address is missing", path.display()))
+        let state = if path.exists() { "has only [root]" } else { "does not exist" };
+        Failure::usage(format!("{} {state}, and --address is missing", path.display()))
             .next("pass --address HOST:PORT, at which other nodes will reach this one")
     })?;
     let (host, port) = host_and_port(&address)
@@ -114,7 +142,7 @@ fn config_text(
             certificate_seconds: certificate_seconds(),
             names: args.names.clone(),
         },
-        root: RootSpec::File(FileOptions { path: "root.key".into() }),
+        root,
         hsm: HsmSection::default(),
         audit: AuditSection { compress: true, ..AuditSection::default() },
         aws: AwsSection { listen: args.aws, ..AwsSection::default() },
@@ -152,13 +180,16 @@ pub(crate) fn configure(
     rollback: &mut FileRollback,
 ) -> Result<Config, Failure> {
     let path = &absolute(&args.config)?;
-    if !Config::exists(path) {
-        let text = config_text(args, path, region, timers)?;
+    if let Some(root) = root_to_write(path)? {
+        let text = config_text(args, path, region, timers, root)?;
+        match path.exists() {
+            true => rollback.will_rewrite(path, Input::file(path, Kind::CONFIGURATION)?.bytes()),
+            false => rollback.will_create(path),
+        }
         // The mode that the systemd unit expects.
         create_directory(path.parent().unwrap_or(Path::new("/")), 0o750)?;
         keyward_terminal::replace_file(path, text.as_bytes())
             .map_err(|e| Failure::new(format!("cannot write {}: {e}", path.display())))?;
-        rollback.created(path);
     }
     planned_config(args, region, timers)
 }
@@ -170,9 +201,9 @@ pub(crate) fn planned_config(
     timers: TimerProfile,
 ) -> Result<Config, Failure> {
     let path = &absolute(&args.config)?;
-    let config = match Config::exists(path) {
-        true => Config::load(path, &Overrides::default()),
-        false => Config::load_unwritten(path, &config_text(args, path, region, timers)?),
+    let config = match root_to_write(path)? {
+        None => Config::load(path, &Overrides::default()),
+        Some(root) => Config::load_unwritten(path, &config_text(args, path, region, timers, root)?),
     };
     let config = config.map_err(Failure::from_error)?;
     let node = &config.node;

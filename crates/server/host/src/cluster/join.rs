@@ -96,8 +96,8 @@ async fn get_certificate(
                  right Region. An operator creates a new invitation with `keyward cluster invite`",
                 invited.endpoints.join(", ")
             ),
-            false => "this attempt has changed nothing. An operator creates a new invitation \
-                      with `keyward cluster invite`"
+            false => "this attempt has changed nothing. If the invitation has ended, an operator creates a new \
+                      one with `keyward cluster invite`"
                 .to_owned(),
         };
         return Err(Failure::from(error).next(next));

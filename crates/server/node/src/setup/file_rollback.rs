@@ -21,6 +21,8 @@ pub struct FileRollback {
     directories: Vec<PathBuf>,
     /// Moved files: the old path and the new one.
     moved: Vec<(PathBuf, PathBuf)>,
+    /// Files that get another content, with their former one.
+    rewritten: Vec<(PathBuf, Vec<u8>)>,
     /// The node whose data directory was empty before the command, and must be emptied again.
     node_to_empty: Option<Config>,
     committed: bool,
@@ -76,6 +78,11 @@ impl FileRollback {
     /// Records a file that was created.
     pub fn created(&mut self, path: &Path) {
         self.created.push(path.to_owned());
+    }
+
+    /// Records the content of a file that will get another one.
+    pub fn will_rewrite(&mut self, path: &Path, content: &[u8]) {
+        self.rewritten.push((path.to_owned(), content.to_vec()));
     }
 
     /// Records a path that other code will create.
@@ -177,6 +184,9 @@ impl Drop for FileRollback {
         }
         for (target, aside) in self.moved.iter().rev() {
             drop(fs::rename(aside, target));
+        }
+        for (path, content) in &self.rewritten {
+            drop(keyward_terminal::replace_file(path, content));
         }
         self.directories.sort();
         self.directories.iter().rev().for_each(|directory| drop(fs::remove_dir(directory)));

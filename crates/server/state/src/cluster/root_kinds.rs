@@ -81,7 +81,7 @@ impl ClusterPart {
                 let (node, kind) = (best.node, best.id.provider());
                 Err(KmsError::validation(format!(
                     "the new node's root of the kind {provider:.40} is weaker than the {kind} root of node {node}, \
-                     and any one root opens every key: name a provider as strong in the new node's [root] \
+                     and any one root opens every key: write a [root] of a kind as strong into the new node's configuration file \
                      (docs/operate/roots.md). An operator accepts the weaker kind with `keyward root admit {kind} {provider:.40}`"
                 )))
             }
