@@ -80,6 +80,8 @@ def test_a_wrong_description_gets_its_position_and_nothing_is_written(fleet, old
 def test_no_kit_is_made_for_a_tpm_without_a_choice_of_the_boot_state(fleet):
     fleet.describe([FIRST], 'provider = "tpm"')
     assert "pcrs = [0, 7]" in fleet.fails("setup kits region") and not (fleet.region / "kits").exists()
+    fleet.describe([FIRST], 'provider = "tpm"\npcrs = [24]')
+    assert "no PCR 24" in fleet.fails("setup kits region")
     fleet.describe([FIRST], 'provider = "tpm"\npcrs = []')
     fleet("setup kits region")
     fleet(fleet.installation(FIRST))

@@ -127,7 +127,7 @@ def default_of(setting: Setting, defaults: dict[str, Any]) -> str:
         return "`0`"
     if setting.member.serde("skip_serializing_if") == ["std::ops::Not::not"]:
         return "`false`"
-    if type_of(setting).startswith(("list", "table")):
+    if type_of(setting).startswith(("list", "table")) and not setting.rust_type.startswith("Option<"):
         return "empty"
     assert setting.rust_type.startswith("Option<"), f"`config check` hides {setting.name}: add its section to CHANGED"
     return "not set"

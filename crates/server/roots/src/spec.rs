@@ -65,7 +65,7 @@ pub trait RootOptions {
     /// fails if the memory for the root key cannot be locked. Blocks.
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure>;
 
-    /// Fails if the options lack a choice that a new root needs.
+    /// Fails if no new root can have these options.
     fn check_new(&self) -> Result<(), Failure> {
         Ok(())
     }
@@ -122,7 +122,7 @@ impl RootSpec {
         self.options().open(create, allow_unlocked)
     }
 
-    /// Fails if the options lack a choice that a new root needs.
+    /// Fails if no new root can have these options.
     pub fn check_new(&self) -> Result<(), Failure> {
         self.options().check_new()
     }

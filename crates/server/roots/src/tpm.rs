@@ -20,6 +20,7 @@ use crate::blocking;
 use crate::spec::{OpenedRoot, RootOptions};
 
 const DEVICE: &str = "/dev/tpmrm0";
+const PCR_MAX: u8 = 23;
 /// The size of the largest digest, which limits a TPM's passwords.
 const PASSWORD_BYTES_MAX: usize = 64;
 /// After an unseal, probes only read PCRs for this multiple of the time that the unseal took,
@@ -43,7 +44,7 @@ pub struct TpmOptions {
     /// PCRs (0 to 23, SHA-256) that must keep their present values. Updates of the firmware or the
     /// boot loader change them. A new root needs this choice, and with an empty list any system that boots opens it
     #[arg(long, value_name = "NUMBER,...", value_delimiter = ',')]
-    #[arg(value_parser = clap::value_parser!(u8).range(0..=23))]
+    #[arg(value_parser = clap::value_parser!(u8).range(0..=i64::from(PCR_MAX)))]
     pub pcrs: Option<Vec<u8>>,
     /// Bind no PCRs, so that any system that boots on the machine opens the root
     #[arg(long, conflicts_with = "pcrs")]
@@ -67,12 +68,19 @@ impl TpmOptions {
 
 impl RootOptions for TpmOptions {
     fn check_new(&self) -> Result<(), Failure> {
-        self.pcrs.is_some().ok_or_else(|| {
+        let pcrs = self.pcrs.as_ref().ok_or_else(|| {
             Failure::new("a new TPM root needs a choice of the boot state that opens it").next(
-                "bind it to the firmware and to Secure Boot with `--pcrs 0,7`, or with `pcrs = [0, 7]` in [root]. To let \
-                 any system that boots on the machine open it, use `--any-boot-state`, or `pcrs = []`",
+                "`pcrs = [0, 7]` in [root] binds it to the firmware and to Secure Boot. With `pcrs = []`, any system \
+                 that boots on the machine opens it. `root add` and `root rotate` take `--pcrs 0,7` or `--any-boot-state`",
             )
-        })
+        })?;
+        match pcrs.iter().find(|pcr| **pcr > PCR_MAX) {
+            Some(pcr) => {
+                Err(Failure::new(format!("there is no PCR {pcr}"))
+                    .next(format!("use 0 to {PCR_MAX}")))
+            }
+            None => Ok(()),
+        }
     }
 
     fn open(&self, create: bool, allow_unlocked: bool) -> Result<OpenedRoot, Failure> {

@@ -75,6 +75,7 @@ pub async fn kits(connect: &ConnectArgs, args: &KitsArgs) -> Result<(), Failure>
         prepare_files(directory.path())?;
         write_plain(&directory)?;
     } else if args.offline {
+        check_new_root(&directory.description)?;
         write_plain(&directory)?;
     } else {
         invited = with_region(connect, &directory, args).await?;

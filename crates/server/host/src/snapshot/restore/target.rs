@@ -55,7 +55,10 @@ pub fn check_outputs(
     if !tls.authority.exists() || !pem::authorities(&tls.authority)?.contains(&first.authority) {
         files.push(tls.authority.clone());
     }
-    files.extend(config.root.new_file().filter(|file| !file.exists()).map(Path::to_owned));
+    if let Some(file) = config.root.new_file().filter(|file| !file.exists()) {
+        config.root.check_new()?;
+        files.push(file.to_owned());
+    }
     files.extend(first.operator.iter().flat_map(|it| it.files()).map(Path::to_owned));
     if !Config::exists(&args.node.config) {
         files.push(setup::absolute(&args.node.config)?);
