@@ -211,7 +211,7 @@ async fn with_region(
     Ok(invited)
 }
 
-/// Gives the job a new key and its certificate, and revokes those that the former machine has.
+/// Revokes the job's certificates, which the former machine has, and gives it a new key with a certificate.
 async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failure> {
     // The key waits in this file, so that the call is the same after an approval.
     let file = directory.file("backup/next.key");
@@ -226,15 +226,22 @@ async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failu
     let account = account.unwrap_or(keyward_node::BootstrapSection::default().account);
     let arn = format!("arn:aws:iam::{account}:user/backup");
     let known = keyward_commands::principals::all_principals(client).await?;
-    let known = known.iter().find(|it| it.arn == arn);
-    let certificate = match known {
+    let certificate = match known.iter().find(|it| it.arn == arn) {
         Some(other) if other.kinds != ["backup"] => {
             return Err(Failure::new(format!("{arn} is no backup identity"))
                 .next(format!("name another `account` in {DESCRIPTION}")));
         }
-        Some(_) => {
+        Some(job) => {
+            // This needs no approval, so it comes first.
+            for former in job.certificates.iter().filter(|it| !it.revoked) {
+                let serial_number = former.serial_number.clone();
+                client
+                    .call(v1::RevokeCertificateRequest { arn: arn.clone(), serial_number })
+                    .await?;
+                errln!("revoked the backup job's certificate {}", former.serial_number);
+            }
             let issue = v1::IssueCertificateRequest {
-                arn: arn.clone(),
+                arn,
                 certificate_signing_request: request,
                 validity_in_days: None,
             };
@@ -243,7 +250,7 @@ async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failu
         None => {
             let (kinds, certificate_signing_request) = (vec!["backup".to_owned()], Some(request));
             let create = v1::CreatePrincipalRequest {
-                arn: arn.clone(),
+                arn,
                 kinds,
                 certificate_signing_request,
                 validity_in_days: None,
@@ -256,9 +263,5 @@ async fn certify_job(client: &Client, directory: &Directory) -> Result<(), Failu
         pem::encode("CERTIFICATE", &certificate).as_bytes(),
     )?;
     std::fs::rename(&file, directory.file("backup.key")).map_err(file_failure("rename", &file))?;
-    for former in known.iter().flat_map(|it| &it.certificates).filter(|it| !it.revoked) {
-        let serial_number = former.serial_number.clone();
-        client.call(v1::RevokeCertificateRequest { arn: arn.clone(), serial_number }).await?;
-    }
     Ok(())
 }
