@@ -63,7 +63,7 @@ impl<E: NodeEnv> Secrets<E> {
         number: u64,
         old: OldCertificates,
     ) -> Result<(), KmsError> {
-        self.certificates.check_replacement(&call.state, old, "secrets replace")?;
+        self.certificates.check_replacement(&call, old, "secrets replace")?;
         // The replacement belongs to the history that a recovery begins, without the lost nodes.
         self.host.until_recovered(call.deadline).await?;
         // The new domain key would wait for such a node, while the Region has no recovery key.

@@ -110,12 +110,12 @@ impl<E: NodeEnv> Certificates<E> {
     /// the one that asks for it.
     pub(crate) fn check_replacement(
         &self,
-        state: &State,
+        call: &OperatorCall,
         old: OldCertificates,
         command: &str,
     ) -> Result<(), KmsError> {
         const NAMED_MAX: usize = 10;
-        let principals = state.principals_of_oldest_authority(self.host.now());
+        let principals = call.state.principals_of_oldest_authority(self.host.now());
         if principals.is_empty() || old == OldCertificates::MayEnd {
             return Ok(());
         }
@@ -123,10 +123,14 @@ impl<E: NodeEnv> Certificates<E> {
         if principals.len() > NAMED_MAX {
             named.push(format!("and {} more", principals.len() - NAMED_MAX));
         }
+        let own = match principals.contains(&&call.caller.principal) {
+            true => ". You are one of them, so renew your own certificate first",
+            false => "",
+        };
         Err(invalid_state(format!(
             "nothing was changed, because the Region would drop the oldest of its {FORMER_AUTHORITIES_MAX} former CAs, \
              and lock out certificates of {}: let these callers run `keyward certificate renew --force`, which also \
-             updates their CA files, or revoke their certificates. To lock them out, run `keyward {command} --end-old-certificates`",
+             updates their CA files, or revoke their certificates. To lock them out, run `keyward {command} --end-old-certificates`{own}",
             named.join(", ")
         )))
     }

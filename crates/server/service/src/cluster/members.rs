@@ -49,11 +49,7 @@ impl<E: NodeEnv> Cluster<E> {
         old: OldCertificates,
     ) -> Result<(), KmsError> {
         if call.state.roots_of(node).next().is_some() {
-            self.certificates.check_replacement(
-                &call.state,
-                old,
-                &format!("cluster remove {node}"),
-            )?;
+            self.certificates.check_replacement(&call, old, &format!("cluster remove {node}"))?;
         }
         self.host.run_on_leader(LeaderCommand::RemoveNode { node }, call.deadline).await.map(drop)
     }
