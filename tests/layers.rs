@@ -158,7 +158,7 @@ fn no_client_reaches_the_server_through_any_crate() {
             }
         }
     }
-    assert!(checked > 50, "the dependencies were not read");
+    assert!(checked > 100, "the dependencies were not read");
 }
 
 #[test]
