@@ -36,6 +36,7 @@ const LAYERS: &[(&str, u32)] = &[
     ("keyward-pkcs11", 4),
     ("keyward-state", 4),
     ("keyward-audit", 4),
+    ("keyward-splits", 4),
     ("keyward-trail", 5),
     ("keyward-raft", 5),
     ("keyward-snapshot", 5),
@@ -71,6 +72,7 @@ const LAYERS: &[(&str, u32)] = &[
 const FORBIDDEN: &[(&str, &str, &str)] = &[
     ("keyward-model", "tokio", "the model does no I/O"),
     ("keyward-founding", "tokio", "the simulator delivers its messages"),
+    ("keyward-splits", "tokio", "the simulator delivers its messages"),
     ("keyward-state", "tokio", "apply is a pure function"),
     ("keyward-state", "keyward-env", "the state reads no clock"),
     ("keyward-state", "keyward-hsm", "the state holds only sealed keys"),
@@ -232,8 +234,10 @@ const SERVICE_MODULES: &[&[&str]] = &[
 const NODE_MODULES: &[&[&str]] = &[
     &["files", "fuzz", "notify", "metric_help", "health", "targets", "retired", "data_version"],
     &["config", "usage_metrics"],
+    &["splits_file"],
     &["aws_certificate", "credentials", "development", "outbound", "rehearsal", "reserve", "roots"],
     &["issuer_client", "store_connector", "node_key", "observe"],
+    &["unlock"],
     &["setup", "unwritable", "watch"],
     &["recovery_key"],
     &["bootstrap"],

@@ -18,7 +18,6 @@ HOSTS = ["127.0.0.11", "127.0.0.12", "127.0.0.13"]
 DESCRIPTION = """region = "{region}"
 nodes = {nodes}
 
-[root]
 {root}
 
 [backup]
@@ -45,6 +44,7 @@ class Fleet:
 
     def describe(self, hosts: list[str], root: str = 'provider = "file"', more: str = "") -> None:
         ports = {"grpc": self.port, "aws": self.port + 1, "observe": self.port + 2}
+        root = f"[root]\n{root}" if root else ""
         text = DESCRIPTION.format(region=REGION, nodes=json.dumps(hosts), root=root, store=self.store, **ports)
         (self.region / "region.toml").write_text(text + more)
 
@@ -121,11 +121,13 @@ class Fleet:
         check = f"cluster status --check --voters {voters}"
         wait_until(lambda: self.run(check, None, **self.variables()).returncode == 0)
 
-    def found(self, hosts: list[str], root: str = 'provider = "file"') -> None:
-        self.describe(hosts, root)
+    def found(self, hosts: list[str], root: str = 'provider = "file"', more: str = "") -> None:
+        self.describe(hosts, root, more)
         self("setup kits region")
         self.install(*hosts)
         assert self("setup found region")["Founded"]
+        if "file" in root:
+            self.operator("root accept-files")
         self.start_job()
         self.until_whole(len(hosts))
 

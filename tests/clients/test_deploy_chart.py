@@ -20,7 +20,7 @@ from support import ACCOUNT, REGION, ROOT, TIMEOUT_SECONDS, run, wait_until
 CHART = ROOT / "deploy/helm/keyward"
 PAGE = ROOT / "docs/operate/kubernetes.md"
 NODES = ["keyward-0", "keyward-1", "keyward-2"]
-WITHOUT_KEY = f"region={REGION},withoutRecoveryKey=true"
+WITHOUT_KEY = f"region={REGION},withoutRecoveryKey=true,root.file=true"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runc and network namespaces need root")
 
 
@@ -173,6 +173,8 @@ def release(binary, namespace, bundle, tmp_path):
         (f"region={REGION}", "keyward recovery-key create"),
         (f"region={REGION},recoveryKey=keyward-recovery-key-1.AAAA", "keep that offline"),
         (f"region={REGION},recoveryKey=recovery.key.pub", "--set-file"),
+        (f"region={REGION},withoutRecoveryKey=true", "Choose another root"),
+        (f"region={REGION},recoveryKey=keyward-recovery-public-1.AAAA,replicas=1", "Choose another root"),
         (f"{WITHOUT_KEY},replica=3", "replica"),
         (f"{WITHOUT_KEY},replicas=10", "replicas"),
         (f"{WITHOUT_KEY},backup.s3.url=s3://a/b", "backup.s3.endpoint"),

@@ -34,6 +34,7 @@ CAUSES = {
     "clocks-wrong": "KeywardRegionTimeWrong",
     "disk-full": FULL,
     "hsm-gone": "KeywardAllRootsFailing",
+    "power-cut": "KeywardRegionNotServing",
     "machines-lost": "KeywardRegionNotServing",
     "majority-lost": "KeywardNoMajority",
     "node-isolated": "KeywardMemberLost",

@@ -47,7 +47,7 @@ def start(site, name):
 
 def found(site, name, region):
     """Returns the operator of a new Region, whose `admin` manages and uses keys."""
-    site.nobody(f"cluster init --region {region} {site.machine(name)}")
+    site.nobody(f"cluster init --root file --region {region} {site.machine(name)}")
     operator = start(site, name)
     operator(f"principal create {IAM}:user/{name} --kind administrator --kind user --out {name}-admin")
     operator.admin = operator.person(f"{name}-admin")

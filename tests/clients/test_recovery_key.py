@@ -83,7 +83,7 @@ def site(binary, module_directory):
 @pytest.fixture(scope="module")
 def lost(site):
     """A Region whose machines are gone, after rotations of its domain key and removals of nodes."""
-    site.nobody(f"cluster init --region {REGION} {site.machine('first')}")
+    site.nobody(f"cluster init --root file --region {REGION} {site.machine('first')}")
     shutil.copy(site.data / "first/ca.pem", site.data / "first-ca.pem")
     with site.running("first") as operator:
         operator(f"principal create {IAM}:user/admin --kind administrator --kind user --out admin")
@@ -121,7 +121,7 @@ def lost(site):
 def forger(site, lost):
     """The operator of another Region of the same name, which has the public part too."""
     site.unpin("whole.key.pub", "unpinned.pub")
-    site.nobody(f"cluster init --region {REGION} {site.machine('forger')}")
+    site.nobody(f"cluster init --root file --region {REGION} {site.machine('forger')}")
     with site.running("forger") as forger:
         assert "pins another authority" in forger.fails("recovery-key set whole.key.pub")
         assert forger("recovery-key set unpinned.pub")["Fingerprint"] == lost.fingerprint
@@ -175,13 +175,13 @@ def test_a_restore_uses_the_configuration_in_the_environment(site, lost):
 
 
 def test_a_key_is_created_with_its_region(site):
-    site.nobody(f"cluster init --recovery-key born.key {site.machine('born')}")
+    site.nobody(f"cluster init --root file --recovery-key born.key {site.machine('born')}")
     with site.running("born") as operator:
         assert not operator("recovery-key show")["Set"].startswith("1970")
         operator("snapshot save born.snapshot")
     assert site.nobody("snapshot verify born.snapshot --recovery-key born.key")["Restores"]
     for file, cause in [("born.key", "belongs offline"), ("born.key.pub", "another Region")]:
-        assert cause in site.nobody.fails(f"cluster init --recovery-key {file} {site.machine('twin')}", status=FAILED)
+        assert cause in site.nobody.fails(f"cluster init --root file --recovery-key {file} {site.machine('twin')}", status=FAILED)
         assert (site.data / file).exists()
 
 

@@ -7,13 +7,15 @@ import tomllib
 
 import pytest
 from hsm_support import PIN, SOFTHSM, Token
+from peers_support import new_ciphertext
 from root_support import write_secret
 from setup_support import HOSTS, open_fleet
-from support import ACCOUNT, ROOT, wait_until
+from support import ROOT, wait_until
 
 FIRST, SECOND, THIRD = HOSTS
 PAGE = (ROOT / "docs/operate/setup.md").read_text()
 SAMPLE = re.search(r"<<'END'\n(.*?)^END", PAGE, re.DOTALL | re.MULTILINE)[1]
+SAMPLE = SAMPLE.replace("[backup]", '[root]\nprovider = "file"\n\n[backup]')
 
 
 @pytest.fixture
@@ -29,17 +31,6 @@ def content(fleet, machine):
 
 def invited(kits):
     return [kit["Machine"] for kit in kits["Kits"] if kit["Invited"]]
-
-
-def new_ciphertext(fleet):
-    """Returns a function that tells whether it still decrypts."""
-    if not (fleet.directory / "app.key").exists():
-        fleet.operator(f"principal create arn:aws:iam::{ACCOUNT}:user/app --kind administrator --kind user --out app")
-    app = fleet.variables() | {"KEYWARD_CERT": "app.pem", "KEYWARD_KEY": "app.key"}
-    key = fleet("key create", **app)["KeyId"]
-    (fleet.directory / "plain").write_text("secret")
-    (fleet.directory / key).write_text(fleet(f"key encrypt {key} plain", **app)["CiphertextBlob"])
-    return lambda: fleet.run(f"key decrypt {key}", **app).stdout == "secret"
 
 
 @pytest.mark.parametrize(
@@ -200,7 +191,7 @@ def test_all_machines_are_replaced_twice(fleet):
 def test_a_region_that_was_set_up_by_hand_prints_its_description_and_takes_kits(fleet):
     address, config = f"{FIRST}:{fleet.port}", fleet.config(FIRST)
     options = f"--address {address} --listen {address} --config {config} --data {config.parent}/data"
-    fleet(f"cluster init --region eu-west-1 {options} --operator-out . --recovery-key recovery.key")
+    fleet(f"cluster init --root file --region eu-west-1 {options} --operator-out . --recovery-key recovery.key")
     fleet.start(FIRST)
     fleet.env |= {"KEYWARD_ENDPOINTS": address, "KEYWARD_CA": str(config.parent / "ca.pem")}
     fleet.env |= {"KEYWARD_OPERATOR_CERT": "operator.pem", "KEYWARD_OPERATOR_KEY": "operator.key"}

@@ -37,7 +37,9 @@ NOT_RUN = {
     "keyward bench": "serde_types.py has its report and its comparison",
     "keyward cluster (add|remove|retire)": "it prints no fields",
     "keyward audit tail": "it does not end, and prints the records of `audit query`",
-    "keyward root (add|rotate) (passphrase|pkcs11|shamir|tpm|aws-kms)": "it prints the same as with the provider `file`",
+    "keyward root (add|rotate) (peers|passphrase|pkcs11|shamir|tpm|aws-kms)": "it prints the same as with `file`",
+    "keyward root move-to-peers": "it prints the same as `root list`",
+    "keyward root (unlock|accept-files)": "it prints no fields",
 }
 # Its promise is broken on a fast machine and on a slow one.
 DRILL = f"""
@@ -515,7 +517,7 @@ def cluster(k: Shell) -> None:
         first, second, third = (f"127.0.0.1:{ports.getsockname()[1] + number}" for number in [1, 2, 3])
         config = "--config one/keyward.toml"
         addresses = f"--address {first} --listen {first}"
-        k(f"cluster init --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out .")
+        k(f"cluster init --root file --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out .")
         k.env = {"KEYWARD_ENDPOINTS": first, "KEYWARD_CA": "one/ca.pem", **signed_by("operator")}
         k(f"config check {config}")
         with node(k, "one"):

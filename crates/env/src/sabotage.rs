@@ -306,6 +306,12 @@ bugs! {
     // Founding.
     /// A founder needs only a majority of its peers.
     FoundingByMajority "founding-by-majority"
+    /// An owner erases its former mask before the holder has the new pad.
+    MaskErasedEarly "mask-erased-early"
+    /// A holder stores a pad that arrives after its owner has begun another refresh.
+    LatePadIsHeld "late-pad-is-held"
+    /// A holder takes a pad of a node whose splits it has erased.
+    ErasedSplitReturns "erased-split-returns"
     /// A peer promises without writing the promise and its key to its disk.
     PromiseNotSaved "promise-not-saved"
     /// The bootstrap secret admits a key that took no part in the founding.

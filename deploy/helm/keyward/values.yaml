@@ -30,10 +30,13 @@ bootstrap:
   # A Secret with an invitation under the name of each pod that waits for one. Default: NAME-invitations. It need not exist.
   invitationSecret: ""
 
+# By default the nodes unlock each other, so that one volume opens nothing. That needs several replicas, and a
+# recoveryKey. These values are read at a node's first start.
 root:
-  # A Secret with the key `passphrase`. With it, a copy of a node's volume opens nothing.
-  # Default: each node's root key is a file on its volume. This is read at a node's first start.
+  # A Secret with the key `passphrase`, from which each node derives its root instead.
   passphraseSecret: ""
+  # true: each node's root is a file on its volume, so whoever has one volume has every key.
+  file: false
 
 # `preferred`: keys are in locked memory if the container's limit allows it. `required`: otherwise a node does not start.
 lockedMemory: preferred

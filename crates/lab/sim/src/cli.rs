@@ -25,6 +25,7 @@ Examples:
   keyward-sim --backups --seeds 0..50              50 seeds that restore from a continuous backup
   keyward-sim --histories --seeds 0..50            50 seeds that fill a store with many histories
   keyward-sim --founding --seeds 0..10000          peers that found a Region by themselves
+  keyward-sim --splits --seeds 0..1000             nodes that unlock each other
   keyward-sim --scene unreachable-holder           200 seeds of one scene
   keyward-sim --seed 31 --without stale-disks,4    without stale disks and fault 4
 
@@ -71,6 +72,9 @@ struct Arguments {
     /// Simulates only peers that found a Region by themselves.
     #[arg(long, conflicts_with_all = ["regions", "access", "retries", "upgrade", "scene", "growing", "faults", "without", "shrink"])]
     founding: bool,
+    /// Simulates only nodes that unlock each other.
+    #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "restores", "backups", "scene", "growing", "faults", "without", "shrink"])]
+    splits: bool,
     /// Simulates an operator who restores, recovers and promotes three Regions, and starts old disks.
     #[arg(long, conflicts_with_all = ["regions", "access", "retries", "web_identity", "upgrade", "founding", "scene", "growing", "faults"])]
     restores: bool,
@@ -243,6 +247,7 @@ pub fn main() -> ExitCode {
         web_identity: arguments.web_identity,
         upgrade: arguments.upgrade,
         founding: arguments.founding,
+        splits: arguments.splits,
         restores: arguments.restores,
         backups: arguments.backups,
         histories: arguments.histories,
@@ -331,6 +336,9 @@ pub(crate) fn replay(seed: u64, options: &Options, bug: Option<Bug>) -> String {
     }
     if options.upgrade {
         command += " --upgrade";
+    }
+    if options.splits {
+        command += " --splits";
     }
     if options.founding {
         command += " --founding";

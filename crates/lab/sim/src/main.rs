@@ -37,6 +37,7 @@ mod scenario;
 mod scenes;
 mod shrink;
 mod simulation;
+mod splits;
 mod streams;
 mod upgrade;
 mod wall_clocks;
@@ -88,6 +89,7 @@ mod tests {
     mod restores;
     mod retries;
     mod seeded;
+    mod splits;
     mod upgrades;
     mod web_identity;
 }

@@ -66,6 +66,8 @@ pub struct Options {
     pub upgrade: bool,
     /// Simulates only peers that found a Region by themselves.
     pub founding: bool,
+    /// Whether only nodes that unlock each other are simulated.
+    pub splits: bool,
     /// Simulates an operator who returns three Regions to older state.
     pub restores: bool,
     /// Simulates a continuous backup, and a restore from it.
@@ -104,6 +106,9 @@ pub struct Outcome {
 /// Runs one seed.
 #[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
+    if options.splits {
+        return crate::splits::run(seed);
+    }
     if options.founding {
         return crate::founding::run(seed);
     }

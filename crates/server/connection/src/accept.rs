@@ -295,12 +295,12 @@ impl Terminator {
                 return Ok((BufWriter::new(Stream::Plain(socket)), info));
             }
         };
-        let stream = match self.bootstrap.load_full().filter(|_| mode == TlsMode::Mutual) {
+        let stream = match mode {
             // A connection that is served to its end counts as closed, which is no rejection.
-            Some(bootstrap) => Box::pin(bootstrap.accept(socket, peer, &acceptor))
+            TlsMode::Mutual => Box::pin(self.accept_by_protocol(socket, peer, &acceptor))
                 .await?
                 .ok_or_else(|| io::Error::from(io::ErrorKind::UnexpectedEof))?,
-            None => finish(acceptor.accept(socket)).await?,
+            _ => finish(acceptor.accept(socket)).await?,
         };
         let (_, session) = stream.get_ref();
         let tls_version = match session.protocol_version() {

@@ -1,34 +1,22 @@
 //! One request and one response between two parties that share only the bootstrap secret.
 //!
-//! They use TLS 1.3 on the gRPC port, with a protocol name (ALPN) of their own. No certificate is
-//! verified. Instead each message has an HMAC, keyed by the secret, over the sender's role, the
-//! connection's exported key (RFC 8446, section 7.5) and the message. So a message is useless on any
-//! other connection, and a party in the middle is noticed.
+//! Each message has an HMAC, keyed by the secret, over the sender's role, the connection's exported key and the
+//! message. So a message is useless on any other connection, and a party in the middle is noticed.
 
 use std::io;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use keyward_authority::Authority;
 use keyward_env::{BoxFuture, Env, LogLimit, RealEnv};
-use keyward_model::Timestamp;
 use ring::hmac;
-use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{CryptoProvider, verify_tls13_signature};
-use rustls::server::Acceptor;
-use rustls::{
-    ClientConfig, ConnectionCommon, DigitallySignedStruct, ServerConfig, SignatureScheme,
-};
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
+use rustls::{ConnectionCommon, ServerConfig};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
-use tokio_rustls::{LazyConfigAcceptor, TlsAcceptor, TlsConnector};
 
-use crate::handshake::{FailedHandshake, finish};
+use crate::anonymous;
 use crate::socket::Socket;
 
-const PROTOCOL: &[u8] = b"keyward-bootstrap/1";
+pub(crate) const PROTOCOL: &[u8] = b"keyward-bootstrap/1";
 const EXPORTER_LABEL: &[u8] = b"EXPORTER-keyward-bootstrap";
 /// The longest message. The server reads it before it knows the sender.
 const MESSAGE_BYTES_MAX: u16 = 32 * 1024;
@@ -116,46 +104,6 @@ impl<S: AsyncRead + AsyncWrite + Unpin> Channel<S> {
     }
 }
 
-/// Accepts any certificate whose key has signed the handshake.
-#[derive(Debug)]
-struct AnyCertificate(Arc<CryptoProvider>);
-
-impl ServerCertVerifier for AnyCertificate {
-    fn verify_server_cert(
-        &self,
-        _: &CertificateDer<'_>,
-        _: &[CertificateDer<'_>],
-        _: &ServerName<'_>,
-        _: &[u8],
-        _: UnixTime,
-    ) -> Result<ServerCertVerified, rustls::Error> {
-        Ok(ServerCertVerified::assertion())
-    }
-
-    fn verify_tls12_signature(
-        &self,
-        _: &[u8],
-        _: &CertificateDer<'_>,
-        _: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        Err(rustls::PeerIncompatible::Tls12NotOffered.into())
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signature: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, rustls::Error> {
-        let algorithms = &self.0.signature_verification_algorithms;
-        verify_tls13_signature(message, certificate, signature, algorithms)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.0.signature_verification_algorithms.supported_schemes()
-    }
-}
-
 /// Sends a request to the node at `host`, and returns its response. The caller limits the time.
 ///
 /// # Errors
@@ -165,30 +113,10 @@ pub async fn ask_with_secret(
     secret: &BootstrapSecret,
     request: &[u8],
 ) -> Result<Vec<u8>, BootstrapError> {
-    let provider = Arc::new(keyward_outgoing::tls_provider());
-    let mut config = ClientConfig::builder_with_provider(Arc::clone(&provider))
-        .with_protocol_versions(&[&rustls::version::TLS13])
-        .map_err(io::Error::other)?
-        .dangerous()
-        .with_custom_certificate_verifier(Arc::new(AnyCertificate(provider)))
-        .with_no_client_auth();
-    config.alpn_protocols = vec![PROTOCOL.to_vec()];
-    let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
     let addresses = tokio::net::lookup_host((host, port)).await;
     let addresses: Vec<_> = addresses.map_err(BootstrapError::Unresolved)?.collect();
-    let socket = TcpStream::connect(&addresses[..]).await?;
-    socket.set_nodelay(true)?;
-    let stream = TlsConnector::from(Arc::new(config)).connect(name, socket).await;
-    let stream = stream.map_err(|error| {
-        let alert = rustls::Error::AlertReceived(rustls::AlertDescription::NoApplicationProtocol);
-        match error.get_ref().and_then(|inner| inner.downcast_ref()) == Some(&alert) {
-            true => BootstrapError::NoSecret,
-            false => error.into(),
-        }
-    })?;
-    if stream.get_ref().1.alpn_protocol() != Some(PROTOCOL) {
-        return Err(BootstrapError::NoSecret);
-    }
+    let stream = anonymous::connect(host, &addresses, PROTOCOL).await?;
+    let stream = stream.ok_or(BootstrapError::NoSecret)?;
     let mut channel = Channel { binding: binding_of(stream.get_ref().1)?, stream };
     channel.send(secret, CLIENT, request).await?;
     match channel.stream.read_u8().await? {
@@ -208,14 +136,11 @@ pub trait BootstrapHandler: Send + Sync + 'static {
 
     /// Responds to a client that knows the secret.
     fn respond(&self, request: Vec<u8>) -> BoxFuture<'_, Vec<u8>>;
-
-    /// Returns whether the node also serves other protocols. If not, their connections are closed.
-    fn serves_others(&self) -> bool;
 }
 
 /// The server side of the bootstrap protocol.
 pub struct BootstrapResponder {
-    config: Arc<ServerConfig>,
+    pub(crate) config: Arc<ServerConfig>,
     handler: Box<dyn BootstrapHandler>,
     log_limit: LogLimit,
 }
@@ -226,42 +151,15 @@ impl BootstrapResponder {
     /// # Errors
     /// Fails if no key can be generated.
     pub fn new(handler: impl BootstrapHandler) -> io::Result<Self> {
-        let now = Timestamp(RealEnv.wall_now_ms());
-        let own = Authority::generate("bootstrap", &*RealEnv.entropy(), now);
-        let own = own.map_err(io::Error::other)?;
-        let key = PrivateKeyDer::Pkcs8(own.private_key().to_vec().into());
-        let provider = Arc::new(keyward_outgoing::tls_provider());
-        let mut config = ServerConfig::builder_with_provider(provider)
-            .with_protocol_versions(&[&rustls::version::TLS13])
-            .map_err(io::Error::other)?
-            .with_no_client_auth()
-            .with_single_cert(vec![own.certificate().to_vec().into()], key)
-            .map_err(io::Error::other)?;
-        config.alpn_protocols = vec![PROTOCOL.to_vec()];
-        config.send_tls13_tickets = 0;
-        Ok(Self {
-            config: Arc::new(config),
-            handler: Box::new(handler),
-            log_limit: LogLimit::new(),
-        })
+        let config = anonymous::server_config(PROTOCOL)?;
+        Ok(Self { config, handler: Box::new(handler), log_limit: LogLimit::new() })
     }
 
-    /// Serves a connection of this protocol to its end, and returns `None`. Passes any other one to
-    /// `others`. All this counts as a handshake, so the limits of handshakes apply.
-    pub(super) async fn accept(
+    pub(crate) async fn serve(
         &self,
-        socket: Socket,
+        stream: TlsStream<Socket>,
         peer: SocketAddr,
-        others: &TlsAcceptor,
-    ) -> Result<Option<TlsStream<Socket>>, FailedHandshake> {
-        let start = LazyConfigAcceptor::new(Acceptor::default(), socket).await?;
-        if !start.client_hello().alpn().into_iter().flatten().eq([PROTOCOL]) {
-            return match self.handler.serves_others() {
-                true => finish(start.into_stream(Arc::clone(others.config()))).await.map(Some),
-                false => Ok(None),
-            };
-        }
-        let stream = start.into_stream(Arc::clone(&self.config)).await?;
+    ) -> io::Result<()> {
         let mut channel = Channel { binding: binding_of(stream.get_ref().1)?, stream };
         let request = channel.receive().await?;
         match self.handler.secret().await {
@@ -283,7 +181,7 @@ impl BootstrapResponder {
         channel.stream.flush().await?;
         // The client has its response, and may have closed the connection.
         let _ = channel.stream.shutdown().await;
-        Ok(None)
+        Ok(())
     }
 }
 

@@ -14,7 +14,8 @@
 //! * `terminator.rs` has a node's TLS. `accept.rs` accepts connections with it, and `connector.rs`
 //!   opens them to other nodes.
 //! * `handshake.rs` keeps the socket of a rejected client, so that the client learns the reason.
-//! * `bootstrap.rs` carries messages between parties that share only the bootstrap secret.
+//! * `bootstrap.rs` carries messages between parties that share only the bootstrap secret, and `unlock.rs`
+//!   those of locked nodes. Both use the TLS of `anonymous.rs`.
 //! * `proxies.rs` has the trusted proxies, and `socket.rs` reads their PROXY headers.
 //! * `server_certificate.rs` is a certificate of another authority, for the AWS port.
 //! * `registered.rs` has the TLS of the KMIP port, whose clients are known by their fingerprints.
@@ -24,6 +25,7 @@
 //!   `identities.rs` finds what a client uses. `backlog.rs` holds back handshakes under overload.
 
 mod accept;
+mod anonymous;
 mod backlog;
 mod bootstrap;
 mod connection;
@@ -44,6 +46,7 @@ mod settings;
 mod socket;
 mod terminator;
 mod trust;
+mod unlock;
 mod verifier;
 
 pub use accept::TlsMode;
@@ -62,4 +65,5 @@ pub use settings::{Limits, validate_shared_names};
 pub use socket::skip_proxy_header;
 pub use terminator::{IfLocked, Terminator};
 pub use trust::{RegionAuthorities, TrustedAuthorities, TrustedRegion};
+pub use unlock::{UnlockChannel, UnlockResponder};
 pub use verifier::HandshakeClock;

@@ -41,6 +41,9 @@ pub struct Terminator {
     pub(super) kmip_acceptor: Arc<ArcSwapOption<TlsAcceptor>>,
     pub(super) proxies: Arc<ArcSwap<Proxies>>,
     pub(super) bootstrap: Arc<ArcSwapOption<crate::BootstrapResponder>>,
+    pub(super) unlock: Arc<ArcSwapOption<crate::UnlockResponder>>,
+    /// Whether the gRPC port serves only the protocols without certificates.
+    pub(super) is_anonymous: bool,
     /// The limits on clients, shared by all listeners.
     limits: ConnectionLimits,
     pub(super) backlog: Arc<Backlog>,
@@ -164,6 +167,8 @@ impl Terminator {
             kmip_acceptor: Arc::default(),
             proxies: Arc::default(),
             bootstrap: Arc::default(),
+            unlock: Arc::default(),
+            is_anonymous: false,
             limits: ConnectionLimits::default(),
             backlog: Arc::default(),
             replacements: Arc::default(),
@@ -185,6 +190,17 @@ impl Terminator {
     /// Answers clients of the gRPC port that have the bootstrap secret instead of a certificate.
     pub fn set_bootstrap(&self, responder: crate::BootstrapResponder) {
         self.bootstrap.store(Some(Arc::new(responder)));
+    }
+
+    /// Answers locked nodes, and those who unlock this one, on the gRPC port.
+    pub fn set_unlock(&self, responder: crate::UnlockResponder) {
+        self.unlock.store(Some(Arc::new(responder)));
+    }
+
+    /// Makes the gRPC port close the connections of all who expect a certificate.
+    #[must_use]
+    pub fn anonymous(self) -> Self {
+        Self { is_anonymous: true, ..self }
     }
 
     /// Returns the certificate that was set with [`Self::set_server_certificate`].

@@ -34,7 +34,7 @@ use crate::backup::survivor::RecoverWithStore;
 pub enum ClusterCommand {
     /// Create a Region on this machine, with its authority, first operator and first node
     #[command(after_help = "Example:\n  keyward cluster init --region eu-west-1 --address \
-                            kms-1.example.com:7100 --recovery-key /media/safe/recovery.key")]
+                            kms-1.example.com:7100 --root peers --recovery-key /media/safe/recovery.key")]
     Init(InitArgs),
     /// Create the secret and the keys with which nodes found a Region by themselves
     #[command(after_help = "Example:\n  keyward cluster prepare region-files")]
@@ -94,6 +94,11 @@ pub async fn cluster(
         ClusterCommand::Readdress(args) => readdress(args, format).await?,
         ClusterCommand::RecoverOperator(args) => recover_operator(args, format).await?,
         ClusterCommand::Join(args) => join(args, format).await?,
+        ClusterCommand::Members(command @ MembersCommand::Status { .. }) => {
+            if let Err(failure) = command.run(connect, format).await {
+                return Err(crate::unlock::with_locks(connect, failure).await);
+            }
+        }
         ClusterCommand::Members(command) => command.run(connect, format).await?,
     }
     Ok(())

@@ -21,6 +21,7 @@ mod roots;
 mod setup;
 mod shares;
 mod snapshot;
+mod unlock;
 
 use clap::Subcommand;
 use keyward_commands::access::InAccount;

@@ -26,6 +26,7 @@ pub enum RootCommand {
     /// Add a root to a node: open an existing one, or create it. Returns once every domain key is
     /// sealed for it
     #[command(after_help = "Examples:
+  keyward root add 2 peers
   keyward root add 2 file --path /etc/keyward/second.key
   keyward root add 2 pkcs11 --module /usr/lib/softhsm/libsofthsm2.so --token-label keyward --key-label root-2 \\
       --pin-file /etc/keyward/pin
@@ -57,6 +58,11 @@ Each keeper of a share is an operator, and is the only one who can take that sha
         #[command(subcommand)]
         spec: RootSpec,
     },
+    /// Unlock a node whose root is of the kind peers, if it is alone or has moved
+    #[command(after_help = "Examples:
+  keyward root unlock kms-1.example.com:7100 --recovery-key /media/safe/recovery.key
+  keyward root unlock kms-4.example.com:7100 --node 2")]
+    Unlock(crate::unlock::UnlockArgs),
     /// Submit a share to unlock a Shamir root. The command prompts for the share, and does not show
     /// it
     #[command(after_help = "Example:\n  keyward root submit-share 2 \
@@ -102,6 +108,7 @@ pub async fn root(
     match command {
         RootCommand::Call(command) => command.run(connect, format).await?,
         RootCommand::Probe(args) => probe(format, args).await?,
+        RootCommand::Unlock(args) => crate::unlock::unlock(connect, args).await?,
         RootCommand::Add { node, spec } => {
             let shares = matches!(spec, RootSpec::Shamir(_));
             let id = add(&connect.operator()?, node, spec).await?;

@@ -11,7 +11,7 @@
 //! # Where to start
 //! * [`Hsm`] is the entry point for callers.
 //! * [`Arena`] is the locked memory.
-//! * [`FileRoot`], [`PassphraseRoot`] and [`ShamirRoot`] are roots.
+//! * [`FileRoot`], [`PassphraseRoot`], [`PeersRoot`] and [`ShamirRoot`] are roots.
 //!   So are [`TpmRoot`] and [`RemoteRoot`], for which the caller reaches the device or the service.
 //!   [`Hsm::watch_roots`] probes them.
 //! * [`ParsedCiphertext`] is the part of the ciphertext format that needs no key.
@@ -36,7 +36,7 @@
 //! # Invariants
 //! * A command returns in clear only what a caller gets or holds: plaintexts, data keys, and its own
 //!   credentials. The node gets its own TLS key. A root gets the domain keys that it wraps, and a store's driver its credential. A new
-//!   [`RecoverySecret`] leaves the crate too, to be kept offline.
+//!   [`RecoverySecret`] leaves the crate too, to be kept offline. A [`PeersRoot`] leaves it in two halves.
 //! * [`Secret`], [`SecretVec`], [`BackingKey`] and [`ResealSecret`] have no
 //!   `Debug`, `Display`, `Clone` or `Serialize`, and are wiped on drop.
 //! * Only `arena.rs` contains `unsafe`.
@@ -108,7 +108,7 @@ pub use provider::{
     AES_256_KEY_BYTES, CryptoFailure, CryptoProvider, GCM_NONCE_BYTES, GCM_TAG_BYTES, RingProvider,
     SHA_256_BYTES,
 };
-pub use recovery::{RecoverySecret, check_recovery_key};
+pub use recovery::{RecoverySecret, check_recovery_key, open_pad, seal_pad};
 pub use requests::{
     BatchEntry, BatchImport, CallerSecret, Export, Import, NewMaterial, Purpose, RegionKey, Sealed,
     Transferred,
@@ -119,7 +119,7 @@ pub use root::{
     RootKind, RootProvider, SHARE_CHARS, SHARES_MAX, ShamirRoot, Share, ShareProgress, ShareText,
     Shares, Sharing, root_arena,
 };
-pub use root::{RemoteCall, RemoteKey, RemoteRoot, RootBinding, Sealer, TpmRoot};
+pub use root::{Half, PeersRoot, RemoteCall, RemoteKey, RemoteRoot, RootBinding, Sealer, TpmRoot};
 pub use secret_vec::SecretVec;
 pub use store_ciphertext::{InnerCiphertext, OuterCiphertext};
 pub use watch::{EnvClock, RootClock, RootHealth, RootStatus, RootWatchConfig, with_timeout};

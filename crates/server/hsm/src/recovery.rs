@@ -21,6 +21,8 @@ use crate::provider::{GCM_TAG_BYTES, scrub_stack};
 use crate::reseal::{ENCAPPED_BYTES, PublicKey, Rng};
 
 const INFO: &[u8] = b"keyward recovery v1";
+/// Keeps the message of a snapshot from passing as a pad.
+const PAD_INFO: &[u8] = b"keyward recovery pad v1";
 const SEALED_KEY_BYTES: usize = DOMAIN_KEY_BYTES + GCM_TAG_BYTES;
 
 /// The private part of a recovery key: the seed from which HPKE derives the key pair. It is wiped
@@ -81,32 +83,73 @@ pub fn check_recovery_key(public_key: &[u8]) -> Result<(), HsmError> {
     PublicKey::from_bytes(public_key).map(drop).map_err(|_| HsmError::RecoveryPublicKey)
 }
 
-#[inline(never)]
 pub(crate) fn seal(
     entropy: &dyn Entropy,
     public_key: &[u8],
     domain_keys: &[Arc<Secret>],
+) -> Result<Vec<u8>, HsmError> {
+    seal_each(entropy, public_key, INFO, &mut domain_keys.iter().map(|key| key.expose()))
+}
+
+/// Seals the pad of a [`crate::PeersRoot`] to the public part of a recovery key.
+///
+/// # Errors
+/// [`HsmError::RecoveryPublicKey`].
+pub fn seal_pad(entropy: &dyn Entropy, public_key: &[u8], pad: &[u8]) -> Result<Vec<u8>, HsmError> {
+    let sealed = seal_each(entropy, public_key, PAD_INFO, &mut [pad].into_iter());
+    scrub_stack();
+    sealed
+}
+
+#[inline(never)]
+fn seal_each(
+    entropy: &dyn Entropy,
+    public_key: &[u8],
+    info: &[u8],
+    secrets: &mut dyn Iterator<Item = &[u8]>,
 ) -> Result<Vec<u8>, HsmError> {
     let public = PublicKey::from_bytes(public_key).map_err(|_| HsmError::RecoveryPublicKey)?;
     let (encapped, mut context) = hpke::setup_sender_with_rng::<
         AesGcm256,
         HkdfSha256,
         DhP256HkdfSha256,
-    >(&OpModeS::Base, &public, INFO, &mut Rng(entropy))
+    >(&OpModeS::Base, &public, info, &mut Rng(entropy))
     .map_err(|_| HsmError::Crypto("HPKE set-up"))?;
     let mut message = encapped.to_bytes().to_vec();
-    for key in domain_keys {
-        message
-            .extend(context.seal(key.expose(), &[]).map_err(|_| HsmError::Crypto("HPKE sealing"))?);
+    for secret in secrets {
+        message.extend(context.seal(secret, &[]).map_err(|_| HsmError::Crypto("HPKE sealing"))?);
     }
     Ok(message)
 }
 
 /// Passes each domain key of a message to `keep`.
-#[inline(never)]
 pub(crate) fn open(
     secret: &RecoverySecret,
     message: &[u8],
+    keep: &mut dyn FnMut(&[u8]) -> Result<(), HsmError>,
+) -> Result<(), HsmError> {
+    open_each(secret, message, (INFO, SEALED_KEY_BYTES), keep)
+}
+
+/// Opens what [`seal_pad`] has returned.
+///
+/// # Errors
+/// [`HsmError::RecoveryDecryptionFailed`].
+pub fn open_pad(secret: &RecoverySecret, message: &[u8]) -> Result<Zeroizing<Vec<u8>>, HsmError> {
+    let mut pad = None;
+    let opened = open_each(secret, message, (PAD_INFO, usize::MAX), &mut |bytes| {
+        pad = Some(Zeroizing::new(bytes.to_vec()));
+        Ok(())
+    });
+    scrub_stack();
+    opened.and(pad.ok_or(HsmError::RecoveryDecryptionFailed))
+}
+
+#[inline(never)]
+fn open_each(
+    secret: &RecoverySecret,
+    message: &[u8],
+    (info, sealed_bytes): (&[u8], usize),
     keep: &mut dyn FnMut(&[u8]) -> Result<(), HsmError>,
 ) -> Result<(), HsmError> {
     let failed = |_| HsmError::RecoveryDecryptionFailed;
@@ -118,10 +161,10 @@ pub(crate) fn open(
         &OpModeR::Base,
         &private,
         &encapped,
-        INFO,
+        info,
     )
     .map_err(failed)?;
-    for key in sealed.chunks(SEALED_KEY_BYTES) {
+    for key in sealed.chunks(sealed_bytes) {
         keep(&Zeroizing::new(context.open(key, &[]).map_err(failed)?))?;
     }
     Ok(())

@@ -4,13 +4,14 @@
 //! # Files
 //! * `inputs.rs` reads the files that the section `[bootstrap]` names.
 //! * `waiting.rs` runs while the node has no certificate. `invitation_file.rs` joins meanwhile.
-//! * `founder.rs` creates the Region.
+//! * `pads.rs` splits the node's root among the peers, and `founder.rs` creates the Region.
 //! * `messages.rs` has the requests that the secret allows, and `responder.rs` answers them.
 
 mod founder;
 pub mod inputs;
 mod invitation_file;
 pub mod messages;
+mod pads;
 mod responder;
 mod waiting;
 

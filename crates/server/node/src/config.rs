@@ -29,6 +29,9 @@ pub use self::variables::node_variables;
 pub use self::web_identity::WebIdentitySection;
 pub use keyward_terminal::LogFormat;
 
+/// The file in the data directory with a node's halves of its own root, and of the others'.
+pub const SPLITS_FILE: &str = "splits";
+
 /// The largest `node.drain_seconds`.
 const DRAIN_SECONDS_MAX: u32 = 600;
 
@@ -478,6 +481,17 @@ impl Config {
                 keyward_hsm::CACHE_ENTRIES_MAX
             ));
         }
+        if matches!(self.root, RootSpec::Peers(_))
+            && let Some(section) = self.bootstrap.as_ref().filter(|it| it.secret_file.is_some())
+            && !section.peers.is_empty()
+            && (section.peers.len() == 1 || section.recovery_key.is_none())
+        {
+            return Err(format!(
+                "a Region is founded with roots of the kind peers only by several bootstrap.peers, and with \
+                 bootstrap.recovery_key: set both, or choose another root.provider:\n{}",
+                keyward_model::root_kinds::CHOICES
+            ));
+        }
         if self.hsm.root_probe_interval_ms == 0 || self.hsm.root_probe_timeout_ms == 0 {
             return Err(
                 "hsm.root_probe_interval_ms and hsm.root_probe_timeout_ms must be 1 or more"
@@ -491,15 +505,15 @@ impl Config {
         Ok(())
     }
 
-    /// Lists the entries of the data directory, except the files that this configuration names and
+    /// Lists the entries of the data directory, except the files that this configuration names, the splits, and
     /// `lost+found`, which file systems create.
     pub fn data_entries(&self) -> std::io::Result<Vec<String>> {
         let data = &self.node.data;
         let mut root = self.root.clone();
         let mut own: Vec<&PathBuf> = root.paths().into_iter().map(|path| &*path).collect();
-        let lost_and_found = data.join("lost+found");
+        let (lost_and_found, splits) = (data.join("lost+found"), data.join(SPLITS_FILE));
         let tls = &self.tls;
-        own.extend([&tls.certificate, &tls.private_key, &tls.authority, &lost_and_found]);
+        own.extend([&tls.certificate, &tls.private_key, &tls.authority, &lost_and_found, &splits]);
         let mut bootstrap = self.bootstrap.clone();
         own.extend(bootstrap.iter_mut().flat_map(BootstrapSection::paths).map(|it| &*it));
         own.extend(self.aws.certificate.iter().chain(&self.aws.private_key));

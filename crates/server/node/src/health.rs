@@ -21,6 +21,18 @@ pub fn routes<S>(kms: Arc<Kms<RealEnv>>) -> Router<S> {
         .with_state(kms)
 }
 
+/// Returns those of a node that cannot start yet.
+pub fn waiting_routes(waits_for: impl Fn() -> String + Clone + Send + Sync + 'static) -> Router {
+    let not_ready = move || {
+        let text = format!("not ready: waiting for {}\n", waits_for());
+        std::future::ready((StatusCode::SERVICE_UNAVAILABLE, text))
+    };
+    let alive = || std::future::ready("alive\n");
+    Router::new()
+        .route("/livez", get(alive).options(alive))
+        .route("/readyz", get(not_ready.clone()).options(not_ready))
+}
+
 async fn livez(State(kms): State<Arc<Kms<RealEnv>>>) -> (StatusCode, String) {
     match kms.node().fatal_error() {
         None => (StatusCode::OK, "alive\n".to_owned()),

@@ -15,6 +15,7 @@
 //!   shares with the commands for that.
 //! * `roots.rs` keeps the node's roots open, and `node_key.rs` has the TLS key that they seal.
 //!   `recovery_key.rs` has the files of the key that opens backups. `files.rs` reads and writes such files.
+//! * With `unlock.rs`, nodes unlock each other's roots. `splits_file.rs` stores the halves.
 //! * `issuer_client.rs` fetches the keys of OpenID Connect issuers, and `store_connector.rs` reaches
 //!   custom key stores. Both connect through `outbound.rs`.
 //! * `rehearsal.rs` keeps a copy that only tests a backup on its machine.
@@ -45,8 +46,10 @@ mod retired;
 pub mod roots;
 pub mod server;
 pub mod setup;
+pub mod splits_file;
 mod store_connector;
 mod targets;
+pub mod unlock;
 mod unwritable;
 mod usage_metrics;
 mod watch;

@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::{
-    ArenaConfig, Hsm, HsmConfig, HsmError, ROOTS_MAX, RootError, RootId, RootProvider, SecretVec,
-    ShamirRoot, Shares, Sharing,
+    ArenaConfig, Hsm, HsmConfig, HsmError, PeersRoot, ROOTS_MAX, RootError, RootId, RootProvider,
+    SecretVec, ShamirRoot, Shares, Sharing,
 };
 use keyward_input::{Input, InputError, Kind};
 use keyward_model::{PrincipalArn, Reason};
@@ -18,13 +18,15 @@ use keyward_pkcs11::TokenNotes;
 use keyward_raft::BoxFuture;
 use keyward_roots::{Needs, OpenedRoot, RootSpec, ShamirOptions, ShamirParts};
 use keyward_service::{RootShare, RootStore, ShareState, StoredRoot};
+use keyward_splits::SharedSplits;
 use keyward_terminal::Failure;
 use keyward_terminal::output::errln;
 use parking_lot::Mutex;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 
-use crate::config::{Config, Overrides};
+use crate::config::{Config, Overrides, SPLITS_FILE};
+use crate::splits_file;
 
 /// The record of the roots, in the data directory.
 const ROOTS_FILE: &str = "roots.toml";
@@ -85,6 +87,7 @@ impl Ceremony {
 /// The roots of this node.
 pub struct Roots {
     path: PathBuf,
+    splits: Arc<SharedSplits>,
     /// Whether root keys may be in memory that cannot be locked.
     allow_unlocked: bool,
     /// Serializes changes.
@@ -152,6 +155,8 @@ pub struct OfflineRoots {
     pub others: Vec<Arc<dyn RootProvider>>,
     /// Roots that could not be opened, with the reason.
     pub unavailable: Vec<String>,
+    /// The data directories with a root of the kind `peers` that is still to be opened, and whether each is the node's own.
+    pub(crate) split: Vec<(PathBuf, bool)>,
 }
 
 fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, InputError> {
@@ -159,8 +164,8 @@ fn read_toml<T: DeserializeOwned>(path: &Path) -> Result<T, InputError> {
     toml::from_str(&text).map_err(|error| text.toml_error(error.span(), error.message()))
 }
 
-/// Returns the roots in a file: a node's configuration, or its record of roots.
-fn read_root_sections(path: &Path) -> Result<Vec<RootSpec>, Failure> {
+/// Returns the roots in a file, which is a node's configuration or its record of roots, and that node's data directory.
+fn read_root_sections(path: &Path) -> Result<(Vec<RootSpec>, PathBuf), Failure> {
     let wrong = |error: InputError| {
         Failure::from(error)
             .next("pass a node's configuration, or the roots.toml in its data directory")
@@ -168,10 +173,10 @@ fn read_root_sections(path: &Path) -> Result<Vec<RootSpec>, Failure> {
     let table: toml::Table = read_toml(path).map_err(wrong)?;
     if table.contains_key("node") {
         let config = Config::load_file(path, &Overrides::default()).map_err(Failure::from_error)?;
-        return Ok(vec![config.root]);
+        return Ok((vec![config.root], config.node.data));
     }
     let record: RootsFile = read_toml(path).map_err(wrong)?;
-    Ok(record.root.iter().map(RecordedRoot::complete).collect())
+    Ok((record.root.iter().map(RecordedRoot::complete).collect(), path.with_file_name("")))
 }
 
 /// The root that [`open_first_root`] has opened for the node's first start, by its location. Opening
@@ -199,7 +204,40 @@ pub fn new_hsm(config: &Config, roots: Vec<Arc<dyn RootProvider>>) -> Result<Arc
     Ok(hsm)
 }
 
+/// Returns the first open root of the kind `peers` that matches.
+fn open_split(
+    splits: &SharedSplits,
+    matches: impl Fn(&RootId) -> bool,
+) -> Result<OpenedRoot, Failure> {
+    let view = splits.view();
+    let root = view.roots.iter().find(|root| matches(root.identity())).ok_or_else(|| match view
+        .is_locked
+    {
+        true => Failure::new("no other node has unlocked it yet"),
+        false => {
+            Failure::new(format!("the file {SPLITS_FILE} in the data directory has no half of it"))
+        }
+    })?;
+    Ok(OpenedRoot { provider: Arc::<PeersRoot>::clone(root), shamir: None, needs: None })
+}
+
+/// Returns the kinds of this node's roots: whether one is `peers`, and whether one is not.
+pub(crate) fn kinds(config: &Config) -> (bool, bool) {
+    // Opening the roots reports a record that cannot be read.
+    let record = read_toml::<RootsFile>(&record_of_roots(config));
+    let specs = record
+        .map_or(vec![config.root.clone()], |it| it.root.into_iter().map(|it| it.spec).collect());
+    let is_split = |spec: &RootSpec| matches!(spec, RootSpec::Peers(_));
+    (specs.iter().any(is_split), !specs.iter().all(is_split))
+}
+
 fn open_configured(config: &Config) -> Result<OpenedRoot, Failure> {
+    if matches!(config.root, RootSpec::Peers(_)) {
+        return open_split(&*splits_file::of(config)?, |_| true).map_err(|failure| {
+            Failure::new(format!("cannot open the root of the kind peers: {}", failure.message()))
+                .next("`keyward cluster join` or the section [bootstrap] creates such a root")
+        });
+    }
     if let Some(provider) = PROMPTED.lock().remove(&config.root.location()) {
         return Ok(OpenedRoot { provider, shamir: None, needs: None });
     }
@@ -280,11 +318,8 @@ fn unlock_with_shares(root: &ShamirRoot, files: &[PathBuf]) -> Result<(), Failur
     )))
 }
 
-/// Opens the roots in a node's record, or else the root in its configuration. Also opens the roots
-/// that the files `others` describe. Shamir roots are unlocked with the shares in files, or with
-/// shares typed at a terminal. With `create`, the configured root is created if it does not exist.
-/// Writes no record. Blocks.
-pub fn open_offline(
+/// Does the part of `unlock::open_offline` that needs no network. Blocks.
+pub(crate) fn open_offline(
     config: &Config,
     others: &[PathBuf],
     shares: &[PathBuf],
@@ -292,16 +327,23 @@ pub fn open_offline(
 ) -> Result<OfflineRoots, Failure> {
     let record = config.node.data.join(ROOTS_FILE);
     let own =
-        if record.exists() { read_root_sections(&record)? } else { vec![config.root.clone()] };
+        if record.exists() { read_root_sections(&record)?.0 } else { vec![config.root.clone()] };
     let mut roots = OfflineRoots::default();
     let mut other_sections = Vec::new();
+    let is_split = |spec: &RootSpec| matches!(spec, RootSpec::Peers(_));
+    roots.split.extend(own.iter().any(is_split).then(|| (config.node.data.clone(), true)));
     for path in others {
-        other_sections.extend(read_root_sections(path)?.into_iter().map(|it| it.on_disk_of(path)));
+        let (specs, data) = read_root_sections(path)?;
+        roots.split.extend(specs.iter().any(is_split).then_some((data, false)));
+        other_sections.extend(specs.into_iter().map(|it| it.on_disk_of(path)));
     }
     let allow_unlocked = config.hsm.allow_unlocked;
     for (spec, is_own) in
         own.iter().map(|spec| (spec, true)).chain(other_sections.iter().map(|spec| (spec, false)))
     {
+        if is_split(spec) {
+            continue;
+        }
         let create = create && is_own;
         if let RootSpec::Shamir(root) = spec
             && create
@@ -344,6 +386,7 @@ impl Roots {
         let allow_unlocked = config.hsm.allow_unlocked;
         let roots = Self {
             path: path.clone(),
+            splits: splits_file::of(config)?,
             allow_unlocked,
             change_lock: tokio::sync::Mutex::new(()),
             entries: Mutex::default(),
@@ -408,7 +451,11 @@ impl Roots {
     }
 
     fn open_entry(&self, entry: &RecordedRoot) -> Result<Arc<dyn RootProvider>, Failure> {
-        let opened = entry.complete().open(false, self.allow_unlocked).and_then(|opened| {
+        let opened = match entry.spec {
+            RootSpec::Peers(_) => open_split(&self.splits, |id| *id == entry.id),
+            _ => entry.complete().open(false, self.allow_unlocked),
+        };
+        let opened = opened.and_then(|opened| {
             let found = opened.provider.identity();
             if *found != entry.id {
                 return Err(Failure::new(format!("this is now a different root: {found}")));
@@ -543,10 +590,14 @@ impl RootStore for Roots {
             check_room(&spec, &entries)?;
             check_keepers(&spec, &keepers)?;
             let (wanted, allow_unlocked) = (spec.clone(), self.allow_unlocked);
-            let opened = RealEnv
-                .blocking(move || wanted.open(true, allow_unlocked))
-                .await
-                .map_err(|e| e.to_string())?;
+            let opened = match spec {
+                // The service has created it, and has given its halves away.
+                RootSpec::Peers(_) => {
+                    open_split(&self.splits, |id| entries.iter().all(|it| it.id != *id))
+                }
+                _ => RealEnv.blocking(move || wanted.open(true, allow_unlocked)).await,
+            };
+            let opened = opened.map_err(|e| e.to_string())?;
             let id = opened.provider.identity().clone();
             if entries.iter().any(|entry| entry.id == id) {
                 return Err(format!("this node already has root {id}"));
@@ -652,6 +703,7 @@ mod tests {
     fn roots(directory: &Path) -> Roots {
         Roots {
             path: directory.join(ROOTS_FILE),
+            splits: SharedSplits::new(splits_file::read(directory, true).unwrap()),
             allow_unlocked: true,
             change_lock: tokio::sync::Mutex::new(()),
             entries: Mutex::default(),

@@ -2,7 +2,8 @@
 //!
 //! A node passes three stages, and each is made from the one before:
 //!
-//! 1. `locked.rs`: it has bound its ports, and has opened no secret.
+//! 1. `locked.rs`: it has bound its ports, and has opened no secret. A node whose root is of the kind `peers`
+//!    first waits for the other half of that (`unlock.rs`).
 //! 2. `unlocked.rs`: it has opened its roots and its TLS key, and its consensus runs.
 //! 3. `serving.rs`: it records and serves calls, until `stop.rs` ends that.
 //!
@@ -105,6 +106,11 @@ async fn run_node(
         },
         RunMode::Setup => None,
     };
+    tokio::select! {
+        biased;
+        unlocked = crate::unlock::at_start(&config) => unlocked?,
+        () = &mut stop => return Ok(()),
+    }
     let locked = Locked::bind(&config, mode).await?;
     let unlocked = Unlocked::open(&config, locked, development.as_mut()).await?;
     serving::serve(config, unlocked, Run { mode, development, start, hangup }, stop).await

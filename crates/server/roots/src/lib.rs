@@ -18,5 +18,7 @@ mod tpm;
 
 pub use aws_kms::{AwsKmsOptions, Needs};
 pub use pkcs11::Pkcs11Options;
-pub use spec::{FileOptions, OpenedRoot, PassphraseOptions, RootSpec, ShamirOptions, ShamirParts};
+pub use spec::{
+    FileOptions, OpenedRoot, PassphraseOptions, PeersOptions, RootSpec, ShamirOptions, ShamirParts,
+};
 pub use tpm::TpmOptions;

@@ -10,6 +10,7 @@ use keyward_hsm::{
     ArgonParams, FileRoot, PassphraseRoot, RootError, RootProvider, SecretVec, ShamirRoot, Shares,
 };
 use keyward_input::{Bytes, Input, Kind, earlier_readings};
+use keyward_model::root_kinds::{FILE, PEERS};
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
 
@@ -24,6 +25,8 @@ use crate::tpm::TpmOptions;
 #[derive(Clone, Debug, Subcommand, Deserialize, Serialize)]
 #[serde(tag = "provider", rename_all = "lowercase")]
 pub enum RootSpec {
+    /// A key of which each other node holds a half
+    Peers(PeersOptions),
     /// A key in a file with mode 0600
     File(FileOptions),
     /// A key that is derived from a passphrase
@@ -85,6 +88,7 @@ pub trait RootOptions {
 impl RootSpec {
     fn options(&self) -> &dyn RootOptions {
         match self {
+            Self::Peers(options) => options,
             Self::File(options) => options,
             Self::Passphrase(options) => options,
             Self::Pkcs11(options) => options,
@@ -97,7 +101,8 @@ impl RootSpec {
     /// Returns the name of the provider.
     pub const fn provider(&self) -> &'static str {
         match self {
-            Self::File(_) => "file",
+            Self::Peers(_) => PEERS,
+            Self::File(_) => FILE,
             Self::Passphrase(_) => "passphrase",
             Self::Pkcs11(_) => "pkcs11",
             Self::Shamir(_) => "shamir",
@@ -108,6 +113,7 @@ impl RootSpec {
 
     fn options_mut(&mut self) -> &mut dyn RootOptions {
         match self {
+            Self::Peers(options) => options,
             Self::File(options) => options,
             Self::Passphrase(options) => options,
             Self::Pkcs11(options) => options,
@@ -185,6 +191,25 @@ impl RootSpec {
 fn real_path(path: &Path) -> PathBuf {
     let in_directory = || Some(path.parent()?.canonicalize().ok()?.join(path.file_name()?));
     path.canonicalize().ok().or_else(in_directory).unwrap_or_else(|| path.to_owned())
+}
+
+/// A key of which each other node holds a half. It has no options, because its file is in the data directory.
+#[derive(Clone, Debug, Args, Deserialize, Serialize)]
+#[serde(deny_unknown_fields)]
+pub struct PeersOptions {}
+
+impl RootOptions for PeersOptions {
+    fn open(&self, _: bool, _: bool) -> Result<OpenedRoot, Failure> {
+        Err(Failure::new("only another node or the recovery key unlocks this root"))
+    }
+
+    fn paths(&mut self) -> Vec<&mut PathBuf> {
+        Vec::new()
+    }
+
+    fn location(&self) -> String {
+        "split with the other nodes".to_owned()
+    }
 }
 
 /// A key in a file.

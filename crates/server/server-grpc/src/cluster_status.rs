@@ -32,6 +32,7 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
                     lease_ms: status.lease_ms,
                     fence: status.fence,
                     root_ids: member.roots,
+                    waits_for: member.waits_for,
                     outage: member.faults.outage,
                     material_checked: member.faults.material_checked.map(date),
                     failing_root_ids: member.faults.failing_roots,

@@ -24,7 +24,7 @@ impl Handlers {
         let newest = u8::try_from(r.newest_region_version).unwrap_or(u8::MAX);
         let newest = RegionVersion::new(newest);
         self.kms.cluster.check_machine(r.clock_ms, r.lease_ms, r.root_id.as_deref())?;
-        let joined = self.kms.cluster.join(call, csr, r.address.clone(), newest).await?;
+        let joined = self.kms.cluster.join(call, csr, r.address.clone(), newest, &r.pad).await?;
         Ok(v1::JoinResponse { node_id: joined.node, certificate: joined.certificate })
     }
 

@@ -200,6 +200,7 @@ impl Handlers {
             certificate: invited.certificate,
             private_key: invited.private_key.to_vec(),
             member_keys: invited.member_keys,
+            default_root: invited.default_root.unwrap_or_default().to_owned(),
             region_version: self.kms.node().state().version().number().into(),
         })
     }
@@ -216,7 +217,15 @@ impl Handlers {
     }
 
     pub async fn retire_node(&self, call: OperatorCall, r: &v1::RetireNodeRequest) -> Handled {
-        self.kms.cluster.retire_node(call, r.node_id).await
+        self.kms.cluster.retire_node(call, r.node_id, r.lost == Some(true)).await
+    }
+
+    pub async fn unlock_node(&self, call: OperatorCall, r: &v1::UnlockNodeRequest) -> Handled {
+        self.kms.cluster.unlock_node(call, r.node_id, r.address.clone()).await
+    }
+
+    pub async fn accept_file_roots(&self, call: OperatorCall) -> Handled {
+        self.kms.cluster.accept_file_roots(call).await
     }
 
     pub async fn transfer_leadership(
@@ -262,6 +271,7 @@ impl Handlers {
         Ok(v1::ListRootsResponse {
             missing_nodes: missing.collect(),
             admitted_kinds: state.root_kinds.names().map(str::to_owned).collect(),
+            fresh_nodes: state.disks.fresh.iter().copied().collect(),
             cycle_warning: self.kms.cluster.root_cycle().unwrap_or_default(),
             roots: nodes
                 .iter()

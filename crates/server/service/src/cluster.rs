@@ -9,8 +9,10 @@ pub(crate) mod findings;
 pub(crate) mod founding;
 pub(crate) mod joining;
 pub(crate) mod last_backup;
+mod lost_nodes;
 pub(crate) mod members;
 pub(crate) mod own_key;
+mod peer_roots;
 mod recovery_key;
 mod rehearsal;
 mod retirement;
@@ -18,6 +20,7 @@ pub(crate) mod root_needs;
 pub(crate) mod roots;
 mod sealing;
 pub(crate) mod snapshot;
+pub(crate) mod splits;
 pub(crate) mod status;
 mod stored_material;
 mod time;
@@ -46,6 +49,7 @@ pub struct Cluster<E: NodeEnv> {
     roots: Arc<dyn RootStore>,
     root_needs: root_needs::RootNeeds,
     own_key: own_key::OwnKey,
+    splits: splits::OwnSplits,
     observations: parking_lot::Mutex<findings::Observations>,
     passes: parking_lot::Mutex<stored_material::Passes>,
     disks: parking_lot::Mutex<Vec<crate::messages::DiskSpace>>,
@@ -61,6 +65,8 @@ pub struct Cluster<E: NodeEnv> {
     has_begun_history: AtomicBool,
     /// When this node started, by its own clock, as a stamp.
     started: Timestamp,
+    /// The same, by the clock that counts from the boot.
+    booted: std::time::Duration,
 }
 
 impl<E: NodeEnv> Cluster<E> {
@@ -79,6 +85,8 @@ impl<E: NodeEnv> Cluster<E> {
             roots: Arc::clone(roots),
             root_needs: root_needs::RootNeeds::default(),
             own_key: own_key::OwnKey::default(),
+            splits: splits::OwnSplits::default(),
+            booted: host.boot_now(),
             passes: parking_lot::Mutex::default(),
             disks: parking_lot::Mutex::default(),
             observations: parking_lot::Mutex::default(),

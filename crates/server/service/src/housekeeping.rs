@@ -38,6 +38,15 @@ impl<E: NodeEnv> Kms<E> {
         self.host.env().spawn(async move { this.run_housekeeping().await });
         let this = Arc::clone(self);
         self.host.env().spawn(async move { this.run_eviction().await });
+        if self.cluster.has_splits() {
+            let this = Arc::clone(self);
+            self.host.env().spawn(async move {
+                while !this.host.node.is_stopped() {
+                    this.cluster.keep_splits(this.serve).await;
+                    this.host.env().sleep(ROUND_INTERVAL).await;
+                }
+            });
+        }
         self.host.env().spawn(Arc::clone(&self.quotas).run_quota_requests());
         self.host.env().spawn(Arc::clone(&self.quotas).run_quota_allocator());
         self.host.env().spawn(Arc::clone(&self.links).run_region_links());

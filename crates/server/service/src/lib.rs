@@ -74,6 +74,7 @@ pub use cluster::last_backup::{SinceBackup, StoredBackup};
 pub use cluster::own_key::{NodeKeyStore, StoredKey, open_node_key};
 pub use cluster::roots::{RootStore, StoredRoot};
 pub use cluster::snapshot::{SnapshotJob, snapshot_error, snapshot_of_stopped_node};
+pub use cluster::splits::Unlocker;
 pub use cluster::status::{ClusterStatus, MemberStatus};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;

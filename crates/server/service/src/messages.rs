@@ -2,6 +2,7 @@
 
 pub(crate) mod quota;
 pub(crate) mod roots;
+pub(crate) mod splits;
 pub(crate) mod stores;
 
 use std::time::Duration;
@@ -64,6 +65,8 @@ pub(crate) enum AppRequest {
     UseStore(#[serde(with = "keyward_state::codec::Requires::<18>")] Box<stores::StoreRequest>),
     /// Asks which linked Regions this Region has caught up with.
     CaughtUp(#[serde(with = "keyward_state::codec::Requires::<18>")] ()),
+    /// Concerns the splits of roots.
+    Splits(#[serde(with = "keyward_state::codec::Requires::<19>")] splits::SplitRequest),
 }
 
 impl AppRequest {
@@ -77,12 +80,15 @@ impl AppRequest {
             | Self::ReachesStore(_)
             | Self::CaughtUp(())
             | Self::NodeKeys(()) => PeerAction::ReadStatus,
-            Self::Reseal { .. } => PeerAction::FetchDomainKeys,
+            Self::Reseal { .. } | Self::Splits(splits::SplitRequest::Refresh(_)) => {
+                PeerAction::FetchDomainKeys
+            }
             Self::Roots(
                 RootCommand::List | RootCommand::ListShares | RootCommand::SubmitShare { .. },
             ) => PeerAction::Unlock,
             Self::FlushUsage
             | Self::Erase(_)
+            | Self::Splits(_)
             | Self::UseStore(_)
             | Self::Roots(_)
             | Self::Operate { .. }
@@ -137,6 +143,9 @@ pub(crate) enum LeaderCommand {
     RetireNode {
         #[serde(with = "keyward_state::codec::Requires::<12>")]
         node: NodeId,
+        /// Whether the node does not run.
+        #[serde(with = "keyward_state::codec::Since::<19>")]
+        is_lost: bool,
     },
 }
 
@@ -209,6 +218,7 @@ pub(crate) enum AppResponse {
         Result<stores::StoreResponse, stores::Refusal>,
     ),
     CaughtUp(#[serde(with = "keyward_state::codec::Requires::<18>")] Vec<Region>),
+    Splits(#[serde(with = "keyward_state::codec::Requires::<19>")] splits::SplitResponse),
 }
 
 /// What has failed on a node, apart from consensus.

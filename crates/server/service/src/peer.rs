@@ -34,6 +34,9 @@ impl<E: NodeEnv> Kms<E> {
             AppRequest::Reseal { request, domain_keys } => {
                 self.cluster.reseal(from, &request, &domain_keys).await.map(AppResponse::Resealed)
             }
+            AppRequest::Splits(request) => {
+                self.cluster.answer_about_splits(from, request).await.map(AppResponse::Splits)
+            }
             AppRequest::Faults(()) => Ok(AppResponse::Faults(self.cluster.own_faults())),
             AppRequest::NodeKeys(()) => Ok(AppResponse::NodeKeys(self.cluster.keys_of_members())),
             AppRequest::Erase(history) => {
@@ -111,9 +114,9 @@ impl<E: NodeEnv> Kms<E> {
                 .remove_node_as_leader(node, deadline)
                 .await
                 .map(|()| LeaderResponse::Done),
-            LeaderCommand::RetireNode { node } => self
+            LeaderCommand::RetireNode { node, is_lost } => self
                 .cluster
-                .retire_node_as_leader(node, deadline)
+                .retire_node_as_leader(node, is_lost, deadline)
                 .await
                 .map(|()| LeaderResponse::Done),
             LeaderCommand::Transfer { to } => {

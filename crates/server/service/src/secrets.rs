@@ -73,6 +73,15 @@ impl<E: NodeEnv> Secrets<E> {
                  new secrets: start that node, or remove it (`keyward cluster remove {node}`)"
             )));
         }
+        if let [only] = &self.host.node.members()[..]
+            && call.state.needs_peers(only.node)
+        {
+            return Err(invalid_state(format!(
+                "only the recovery key unlocks node {}, and this would remove that key: add nodes first (`keyward \
+                 cluster invite`). Nothing was changed",
+                only.node
+            )));
+        }
         let begin = Command::Secrets(Box::new(SecretsCommand::Begin { number }));
         self.host.change(call.deadline, begin).await?;
         tracing::warn!(by = %call.caller.principal, number,
@@ -124,6 +133,10 @@ impl<E: NodeEnv> Secrets<E> {
         state: &State,
         row: &SecretReplacement,
     ) -> Result<(), KmsError> {
+        // An exposed root must not seal the new domain key.
+        if !state.disks.distrusted_roots.is_empty() {
+            return Ok(());
+        }
         let Some(key) = row.new_domain_key(state) else {
             let sealed = self.host.hsm.generate_domain_key().await.map_err(|e| hsm_error(&e))?;
             return self.record(row.number, ReplacementProgress::AddDomainKey(sealed)).await;

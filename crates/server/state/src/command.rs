@@ -796,6 +796,8 @@ pub enum Command {
     Object(#[serde(with = "crate::codec::Requires::<18>")] Box<crate::keys::ObjectCommand>),
     /// Announces or completes the replacement of a node's TLS key.
     ReplaceNodeKey(Box<crate::cluster::KeyReplacement>),
+    /// Records that an operator accepts roots in files.
+    AcceptFileRoots(#[serde(with = "crate::codec::Requires::<19>")] ()),
 }
 
 impl Command {

@@ -72,13 +72,18 @@ CA file.")]
         node: u64,
     },
     /// Remove a node from the Region permanently, and replace the Region's certificate authority
-    #[command(after_help = "Example:\n  keyward cluster remove 3")]
+    #[command(
+        after_help = "Examples:\n  keyward cluster remove 3\n  keyward cluster remove 3 --lost"
+    )]
     Remove {
         /// Id of the node
         node: u64,
         /// Go on although this locks out the callers whose certificates are from the oldest former CA
         #[arg(long)]
         end_old_certificates: bool,
+        /// The node has failed, and nobody has broken into it. If its disk opens nothing, the authority stays
+        #[arg(long, conflicts_with = "end_old_certificates")]
+        lost: bool,
     },
     /// Transfer leadership to another node
     Transfer {
@@ -123,7 +128,7 @@ impl MembersCommand {
                 print_done(format, &format!("node {node} was added"));
             }
             Self::Retire { node } => {
-                let request = v1::RetireNodeRequest { node_id: node };
+                let request = v1::RetireNodeRequest { node_id: node, lost: None };
                 operator()?.call(request).await?;
                 print_done(
                     format,
@@ -132,7 +137,14 @@ impl MembersCommand {
                     ),
                 );
             }
-            Self::Remove { node, end_old_certificates } => {
+            Self::Remove { node, lost: true, .. } => {
+                operator()?.call(v1::RetireNodeRequest { node_id: node, lost: Some(true) }).await?;
+                let done = format!(
+                    "node {node} was removed. Its disk opens nothing, so the CA and the recovery key stay"
+                );
+                print_done(format, &done);
+            }
+            Self::Remove { node, end_old_certificates, .. } => {
                 let end_old_certificates = end_old_certificates.then_some(true);
                 let request = v1::RemoveNodeRequest { node_id: node, end_old_certificates };
                 operator()?.call(request).await?;
@@ -195,6 +207,13 @@ fn print_status(format: Format, status: &v1::ClusterStatusResponse, verdict: Opt
         let leader = status.leader_id.map_or("none".to_owned(), |id| format!("node {id}"));
         for rule in &status.fault_rules {
             outln!("{}\n", crate::faults::describe(rule));
+        }
+        for node in status.nodes.iter().filter(|node| node.waits_for.is_some()) {
+            outln!(
+                "Node {} {}.\n",
+                node.node_id,
+                crate::cluster_health::outage(node).unwrap_or_default()
+            );
         }
         if status.rehearsal {
             outln!(

@@ -180,7 +180,9 @@ pub(crate) fn describe_disk(node: u64, disk: &v1::NodeDisk) -> String {
 
 /// Returns why a node serves no calls.
 pub fn outage(node: &v1::NodeStatus) -> Option<String> {
-    if !node.reachable {
+    if let Some(helpers) = &node.waits_for {
+        Some(format!("is locked, and waits for {helpers}"))
+    } else if !node.reachable {
         Some(format!("does not respond at {}", node.address))
     } else if let Some(why) = &node.outage {
         Some(format!("serves no calls: {why}"))

@@ -43,6 +43,7 @@ mod kmip;
 mod kubernetes_plugin;
 mod local_node;
 mod logs;
+mod move_to_peers;
 mod pending;
 pub mod principals;
 pub mod profiles;

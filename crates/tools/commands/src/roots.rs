@@ -23,13 +23,21 @@ pub enum RootCall {
         after_help = "Examples:\n  keyward root admit pkcs11 tpm\n  keyward root admit --all"
     )]
     Admit {
-        /// file, passphrase, pkcs11, tpm, aws-kms or shamir. They replace the kinds that were admitted
+        /// peers, file, passphrase, pkcs11, tpm, aws-kms or shamir. They replace the kinds that were admitted
         #[arg(value_name = "KIND", required_unless_present = "all")]
         kinds: Vec<String>,
         /// Admit every kind again
         #[arg(long, conflicts_with = "kinds")]
         all: bool,
     },
+    /// Replace all roots in files and passphrases by roots that the other nodes unlock, while the Region serves
+    ///
+    /// The Region needs a recovery key, and all its nodes must run. If the command is interrupted, run it again.
+    #[command(after_help = "Example:\n  keyward root move-to-peers")]
+    MoveToPeers,
+    /// Accept that a node's disk opens every key, so that a root in a file no longer fails `cluster status --check`
+    #[command(after_help = "Example:\n  keyward root accept-files")]
+    AcceptFiles,
     /// Remove a root from a node. The last root of a node cannot be removed
     #[command(
         after_help = "Example:\n  keyward root remove 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a"
@@ -78,7 +86,8 @@ fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
                 Place = root.location,
                 Reason = root.reason,
                 Shares = Vec::from_iter(root.shares.iter().map(share)),
-                Admitted = !root.not_admitted
+                Admitted = !root.not_admitted,
+                FreshDisk = listed.fresh_nodes.contains(&root.node_id)
             ]
         })
         .collect();
@@ -88,6 +97,20 @@ fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
         }
         (Format::Table, kinds) => {
             print_list(format, "Roots", &rows);
+            let is_used = |it: &&v1::Root| {
+                it.root_id.starts_with("peers:") && !listed.fresh_nodes.contains(&it.node_id)
+            };
+            let mut used = Vec::from_iter(
+                listed.roots.iter().filter(is_used).map(|it| it.node_id.to_string()),
+            );
+            used.dedup();
+            if !used.is_empty() {
+                outln!(
+                    "\nThe disk of node {} has had another root, which may still open keys. Replace each such node by \
+                     one with a fresh disk (docs/operate/nodes.md#retire).",
+                    used.join(", ")
+                );
+            }
             if !kinds.is_empty() {
                 outln!("\nThe Region admits only these kinds: {kinds}");
             }
@@ -142,6 +165,18 @@ impl RootCall {
                 let client = connect.operator()?;
                 client.call(v1::SetRootKindsRequest { kinds }).await?;
                 print_roots(format, &roots(&client).await?);
+            }
+            Self::MoveToPeers => {
+                let client = connect.operator()?;
+                crate::move_to_peers::move_to_peers(&client).await?;
+                print_roots(format, &roots(&client).await?);
+            }
+            Self::AcceptFiles => {
+                connect.operator()?.call(v1::AcceptFileRootsRequest {}).await?;
+                print_done(
+                    format,
+                    "roots in files are accepted: protect each disk like the keys themselves",
+                );
             }
             Self::Remove { node, root } => {
                 remove(&connect.operator()?, node, root).await?;

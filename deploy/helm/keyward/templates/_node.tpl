@@ -4,11 +4,13 @@
 {{- $service := print $name "." .Release.Namespace }}
 {{- /* `localhost` is for `kubectl port-forward`. */}}
 {{- $names := concat (list (include "keyward.host" .) (print $service ".svc") $service $name "localhost") .Values.names }}
-{{- $root := dict "provider" "file" "path" "/var/lib/keyward/root.key" }}
+{{- $root := dict "provider" "peers" }}
 {{- if dig "root" "provider" "" .Values.settings }}
 {{- $root = dict }}
 {{- else if .Values.root.passphraseSecret }}
 {{- $root = dict "provider" "passphrase" "params" "/var/lib/keyward/root.params" "credential" "/etc/keyward/root/passphrase" }}
+{{- else if .Values.root.file }}
+{{- $root = dict "provider" "file" "path" "/var/lib/keyward/root.key" }}
 {{- end }}
 {{- $settings := dict
   "node" (dict

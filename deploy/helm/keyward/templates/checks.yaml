@@ -16,6 +16,10 @@
 {{- if and $values.bootstrap.found (not $values.recoveryKey) (not $values.withoutRecoveryKey) }}
 {{- fail "recoveryKey is not set, so no backup could be opened after the loss of the volumes: run `keyward recovery-key create recovery.key`, and pass --set-file recoveryKey=recovery.key.pub. To do without, pass --set withoutRecoveryKey=true" }}
 {{- end }}
+{{- $hasRoot := or $values.root.file $values.root.passphraseSecret (dig "root" "provider" "" $values.settings) }}
+{{- if and (not $hasRoot) (or (eq (int $values.replicas) 1) (and $values.withoutRecoveryKey (not $values.recoveryKey))) }}
+{{- fail "nodes unlock each other only if there are several, and with a recoveryKey. Choose another root: with root.passphraseSecret or settings.root, a volume alone opens nothing, and with root.file=true, it opens every key" }}
+{{- end }}
 {{- if and $values.backup.enabled $values.bootstrap.existingSecret (not $values.backup.keySecret) }}
 {{- fail "bootstrap.existingSecret is set, but backup.keySecret is not: name a Secret with backup.key" }}
 {{- end }}

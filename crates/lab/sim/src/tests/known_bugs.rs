@@ -36,6 +36,7 @@ struct Case {
     upgrade: bool,
     /// Whether the bug needs peers that found a Region.
     founding: bool,
+    splits: bool,
     /// Whether the bug needs an operator who returns Regions to older state.
     restores: bool,
     /// Whether the bug needs a continuous backup.
@@ -57,6 +58,7 @@ const fn case(bug: Bug, violation: &'static str) -> Case {
         web_identity: false,
         upgrade: false,
         founding: false,
+        splits: false,
         restores: false,
         backups: false,
         histories: false,
@@ -83,6 +85,10 @@ const fn web_identity(bug: Bug, violation: &'static str) -> Case {
 
 const fn upgrade(bug: Bug, violation: &'static str) -> Case {
     Case { upgrade: true, faults: Some(Duration::from_secs(6)), ..case(bug, violation) }
+}
+
+const fn splits(bug: Bug, violation: &'static str) -> Case {
+    Case { splits: true, ..case(bug, violation) }
 }
 
 const fn founding(bug: Bug, violation: &'static str) -> Case {
@@ -113,6 +119,7 @@ impl Case {
             web_identity: self.web_identity,
             upgrade: self.upgrade,
             founding: self.founding,
+            splits: self.splits,
             restores: self.restores,
             backups: self.backups,
             histories: self.histories,
@@ -125,6 +132,9 @@ impl Case {
 
 /// The bugs that must be found.
 const FOUND: &[Case] = &[
+    splits(Bug::MaskErasedEarly, "LOCKED FOR GOOD"),
+    splits(Bug::LatePadIsHeld, "LOCKED FOR GOOD"),
+    splits(Bug::ErasedSplitReturns, "A SPLIT OUTLIVES A REMOVAL"),
     founding(Bug::FoundingByMajority, "A FOUNDING WITHOUT EVERY PEER"),
     founding(Bug::PromiseNotSaved, "NO WHOLE REGION"),
     founding(Bug::SecretAdmitsAnyKey, "THE SECRET ADMITTED"),

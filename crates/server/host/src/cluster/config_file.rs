@@ -5,17 +5,17 @@ use std::net::{Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use keyward_client::host_and_port;
 use keyward_input::{Input, Kind};
-use keyward_model::Region;
+use keyward_model::{Region, root_kinds};
 use keyward_node::config::{
     AuditSection, AwsSection, Config, ConfigSource, HsmSection, NodeSection, ObserveSection,
     Overrides, RegionsSection, TimerProfile, TlsSection, certificate_seconds,
 };
 use keyward_node::setup::file_rollback::FileRollback;
 use keyward_node::setup::{absolute, create_directory};
-use keyward_roots::{FileOptions, RootSpec};
+use keyward_roots::{FileOptions, PeersOptions, RootSpec};
 use keyward_terminal::Failure;
 use serde::Deserialize;
 
@@ -50,6 +50,31 @@ pub struct NodeArgs {
     /// times
     #[arg(long = "name", value_name = "HOST")]
     names: Vec<String>,
+    /// The node's root, if no file has `[root]` (docs/operate/roots.md). `cluster init` needs a choice [default: peers
+    /// where the Region allows that]
+    #[arg(long, value_enum, value_name = "KIND")]
+    pub(crate) root: Option<PlainRoot>,
+    /// The root if neither a file nor `--root` names one.
+    #[arg(skip)]
+    pub(crate) default_root: Option<PlainRoot>,
+}
+
+/// The kinds of root that need no options.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum PlainRoot {
+    /// Another node unlocks this one, so one disk opens nothing
+    Peers,
+    /// Whoever has the disk has every key
+    File,
+}
+
+impl PlainRoot {
+    fn spec(self) -> RootSpec {
+        match self {
+            Self::Peers => RootSpec::Peers(PeersOptions {}),
+            Self::File => RootSpec::File(FileOptions { path: "root.key".into() }),
+        }
+    }
 }
 
 impl NodeArgs {
@@ -89,9 +114,15 @@ struct OnlyRoot {
 }
 
 /// Returns the root for a configuration that is yet to be written, or `None` if the node has a whole one.
-fn root_to_write(path: &Path) -> Result<Option<RootSpec>, Failure> {
+fn root_to_write(args: &NodeArgs, path: &Path) -> Result<Option<RootSpec>, Failure> {
     if !Config::exists(path) {
-        return Ok(Some(RootSpec::File(FileOptions { path: "root.key".into() })));
+        let root = args.root.or(args.default_root).ok_or_else(|| {
+            Failure::usage(format!("choose what protects this node's keys:\n{}", root_kinds::CHOICES)).next(format!(
+                "pass --root peers or --root file. For another kind, write its [root] into {} (docs/operate/roots.md)",
+                path.display()
+            ))
+        })?;
+        return Ok(Some(root.spec()));
     }
     // Loading the configuration reports a file that cannot be read.
     let Ok(text) = Input::file(path, Kind::CONFIGURATION).and_then(|it| it.text()) else {
@@ -180,7 +211,7 @@ pub(crate) fn configure(
     rollback: &mut FileRollback,
 ) -> Result<Config, Failure> {
     let path = &absolute(&args.config)?;
-    if let Some(root) = root_to_write(path)? {
+    if let Some(root) = root_to_write(args, path)? {
         let text = config_text(args, path, region, timers, root)?;
         match path.exists() {
             true => rollback.will_rewrite(path, Input::file(path, Kind::CONFIGURATION)?.bytes()),
@@ -201,7 +232,7 @@ pub(crate) fn planned_config(
     timers: TimerProfile,
 ) -> Result<Config, Failure> {
     let path = &absolute(&args.config)?;
-    let config = match root_to_write(path)? {
+    let config = match root_to_write(args, path)? {
         None => Config::load(path, &Overrides::default()),
         Some(root) => Config::load_unwritten(path, &config_text(args, path, region, timers, root)?),
     };
@@ -210,6 +241,8 @@ pub(crate) fn planned_config(
     let address = config.address();
     check_option(path, ("--address", args.address.as_ref()), ("node.advertise", Some(&address)))?;
     check_option(path, ("--listen", args.listen.as_ref()), ("node.listen", Some(&node.listen)))?;
+    let (given, set) = (args.root.map(|it| it.spec().provider()), config.root.provider());
+    check_option(path, ("--root", given.as_ref()), ("root.provider", Some(&set)))?;
     let observe = config.observe.listen;
     check_option(path, ("--observe", args.observe.as_ref()), ("observe.listen", observe.as_ref()))?;
     check_option(path, ("--aws", args.aws.as_ref()), ("aws.listen", config.aws.listen.as_ref()))?;

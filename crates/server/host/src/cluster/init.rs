@@ -12,14 +12,15 @@ use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
 use keyward_node::config::{Config, TimerProfile};
 use keyward_node::node_key::SealedKey;
-use keyward_node::roots;
 use keyward_node::setup::file_rollback::FileRollback;
 use keyward_node::setup::{absolute, create_directory, first_hosts, preflight};
+use keyward_node::{roots, unlock};
 use keyward_proto::v1;
+use keyward_roots::RootSpec;
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{Failure, fields, pem};
 
-use crate::cluster::config_file::{NodeArgs, configure};
+use crate::cluster::config_file::{NodeArgs, PlainRoot, configure};
 use crate::cluster::running::{start_quiet_log, with_running_node};
 
 /// How long the node in this process may take until it responds.
@@ -74,6 +75,9 @@ async fn seal(config: &Config, key: &[u8]) -> Result<SealedKey, Failure> {
     let (data, config) = (&config.node.data, config.clone());
     std::fs::create_dir_all(data)
         .map_err(|e| Failure::new(format!("cannot create {}: {e}", data.display())))?;
+    if matches!(config.root, RootSpec::Peers(_)) {
+        unlock::create_root(&config).await?;
+    }
     let hsm = RealEnv.blocking(move || roots::open_first_root(&config)).await?;
     SealedKey::new(&hsm, &[hsm.root_id()], key).await
 }
@@ -109,8 +113,13 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     let config = configure(&args.node, &args.region, TimerProfile::Default, &mut rollback)?;
     preflight::check_empty(&config)?;
     preflight::check_addresses(&config)?;
+    let is_split = matches!(config.root, RootSpec::Peers(_));
+    if is_split && args.recovery_key.is_none() {
+        return Err(Failure::usage("until a second node has joined, only the recovery key unlocks a root of the kind peers")
+            .next("pass --recovery-key FILE"));
+    }
     rollback.will_fill_data_directory(&config);
-    rollback.will_create_root(&config.root);
+    rollback.will_create_root(&config);
     for file in [&config.tls.certificate, &config.tls.private_key, &config.tls.authority] {
         if file.exists() {
             return Err(Failure::new(format!("{} already exists", file.display())).next(
@@ -159,6 +168,9 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
         }
         None => None,
     };
+    if let Some(key) = recovery.as_ref().map(|public| public.key.clone()).filter(|_| is_split) {
+        unlock::step(&config, move |splits| splits.seal_for_recovery(&key)).await?;
+    }
 
     let initialize_region = async {
         let endpoint = local_endpoint(&config);
@@ -180,6 +192,9 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
         let initialized = client.call(request).await?;
         if let Some(public) = &recovery {
             crate::recovery_key::register(&client, public).await?;
+        }
+        if args.node.root == Some(PlainRoot::File) {
+            client.call(v1::AcceptFileRootsRequest {}).await?;
         }
         Ok(initialized.region_id)
     };
@@ -211,6 +226,12 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
             args.account,
             args.account,
         ),
+    }
+    if is_split && format == Format::Table {
+        outln!(
+            "\nUntil a second node has joined, unlock this one after each start: keyward root unlock {} --recovery-key FILE",
+            config.address()
+        );
     }
     if let (Format::Table, Some(file)) = (format, &args.recovery_key) {
         outln!(

@@ -4,10 +4,11 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use clap::Args;
+use clap::{Args, ValueEnum};
 use keyward_authority::fingerprint;
 use keyward_env::{Env, RealEnv};
 use keyward_founding::Standing;
+use keyward_model::RegionVersion;
 use keyward_node::config::{Config, TimerProfile};
 use keyward_node::setup::entry::Entry;
 use keyward_node::setup::file_rollback::FileRollback;
@@ -17,7 +18,7 @@ use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, outln, print_fields};
 use keyward_terminal::{Failure, fields, pem};
 
-use crate::cluster::config_file::{NodeArgs, configure};
+use crate::cluster::config_file::{NodeArgs, PlainRoot, configure};
 use crate::cluster::running::{start_quiet_log, with_running_node};
 use crate::cluster::{WAIT_SECONDS, given_timeout};
 
@@ -63,7 +64,7 @@ fn open_record(
         _ => {
             preflight::check_empty(config)?;
             rollback.will_fill_data_directory(config);
-            rollback.will_create_root(&config.root);
+            rollback.will_create_root(config);
             Ok(Record::new(config))
         }
     }
@@ -82,7 +83,7 @@ async fn get_certificate(
     let client = entry.client()?;
     let root = preflight::check_machine(config, record).await?;
     record.adapt_key(invited.region_version);
-    let request = entry::join_request(config, record.signing_request()?, root);
+    let request = entry::join_request(config, invited, record.signing_request()?, root).await?;
     // With the same key, the next run gets the certificate even if this one misses the response.
     record.write()?;
     if let Err(error) = entry.join(&client, request, patience).await {
@@ -136,9 +137,14 @@ async fn catch_up(config: &Config, entry: &Entry, timeout: Duration) -> Result<(
 }
 
 /// Adds this machine as a node to the Region that invited it.
-pub async fn join(args: JoinArgs, format: Format) -> Result<(), Failure> {
+pub async fn join(mut args: JoinArgs, format: Format) -> Result<(), Failure> {
     let invited = invitation::decode(&invitation::read(&args.invitation)?)?;
     let region = invitation::region(&invited)?;
+    // A node of an earlier release names none, and its Region has nothing better for a plain machine.
+    let is_earlier = invited.region_version < RegionVersion::PEER_ROOTS.number().into();
+    args.node.default_root = PlainRoot::from_str(&invited.default_root, false)
+        .ok()
+        .or(is_earlier.then_some(PlainRoot::File));
     let mut rollback = FileRollback::default();
     let config = configure(&args.node, &region, TimerProfile::Default, &mut rollback)?;
     start_quiet_log(&config);

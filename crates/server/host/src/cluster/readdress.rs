@@ -9,6 +9,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_model::NodeId;
 use keyward_node::config::ConfigFile;
 use keyward_raft::readdress as write_addresses;
+use keyward_splits::Splits;
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{Failure, fields};
 
@@ -76,6 +77,10 @@ pub async fn readdress(args: ReaddressArgs, format: Format) -> Result<(), Failur
     let list = args.nodes.iter().map(|(id, address)| format!("{id}={address}"));
     let list = list.collect::<Vec<_>>().join(" ");
     node.record("ReaddressNodes", &[("addresses", Value::Str(&list))]).await?;
+    let moved = addresses.clone();
+    let in_splits =
+        move |splits: &mut Splits| moved.iter().try_for_each(|(id, at)| splits.readdress(*id, at));
+    keyward_node::unlock::step(&node.config, in_splits).await?;
     let StoppedNode { log, found, .. } = node;
     let written = RealEnv.blocking(move || write_addresses(&log, &found, &addresses)).await;
     written.map_err(|e| Failure::new(format!("cannot write the log: {e}")))?;

@@ -109,9 +109,8 @@ impl StoppedNode {
     }
 
     async fn open_key(&self) -> Result<TlsFiles, Failure> {
-        let config = self.config.clone();
         let opened =
-            RealEnv.blocking(move || roots::open_offline(&config, &[], &[], false)).await?;
+            keyward_node::unlock::open_offline(&self.config, (&[], &[]), &[], false).await?;
         if opened.own.is_empty() {
             return Err(Failure::new(opened.unavailable.join("; ")));
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::net::IpAddr;
 
 use keyward_input::Text;
+use keyward_model::root_kinds::PEERS;
 use keyward_model::{AccountId, Region};
 use keyward_terminal::Failure;
 use serde::{Deserialize, Serialize};
@@ -31,6 +32,7 @@ pub struct Description {
     /// Whether the front runs Prometheus. It does by default.
     pub prometheus: Option<bool>,
     pub alertmanager: Option<String>,
+    #[serde(default)]
     pub root: Table,
     pub backup: Table,
     /// Further settings of each node.
@@ -160,9 +162,10 @@ impl Description {
         self.prometheus.unwrap_or(true)
     }
 
-    /// Returns the kind of root.
+    /// Returns the kind of root. Without `[root]`, several nodes unlock each other.
     pub fn provider(&self) -> &str {
-        self.root.get("provider").and_then(toml::Value::as_str).unwrap_or_default()
+        let default = if self.root.is_empty() && self.nodes.len() > 1 { PEERS } else { "" };
+        self.root.get("provider").and_then(toml::Value::as_str).unwrap_or(default)
     }
 
     /// Returns the gRPC addresses of the nodes.

@@ -6,6 +6,7 @@ use std::time::Duration;
 use keyward_client::Client;
 use keyward_commands::cluster_health::fetch_status;
 use keyward_env::{Env, RealEnv};
+use keyward_model::root_kinds::{FILE, PEERS};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields, shell_word, with_spinner};
@@ -95,7 +96,7 @@ async fn finish(connect: &ConnectArgs, directory: &Directory) -> Result<(), Fail
     // Variables that are left from an earlier Region of these machines must not count.
     let client = directory.operator(&ConnectArgs { endpoint: Vec::new(), ..connect.clone() })?;
     with_spinner("waiting for all nodes to join", until_all_vote(&client, nodes.len())).await?;
-    if description.provider() != "file" {
+    if ![FILE, PEERS].contains(&description.provider()) {
         client
             .call(v1::SetRootKindsRequest { kinds: vec![description.provider().to_owned()] })
             .await?;

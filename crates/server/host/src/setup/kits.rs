@@ -123,7 +123,8 @@ async fn with_region(
         ))
         .next(format!("correct `region` or `nodes` in {DESCRIPTION}")));
     }
-    let admitted = client.call(v1::ListRootsRequest {}).await?.admitted_kinds;
+    let v1::ListRootsResponse { admitted_kinds: admitted, fresh_nodes, .. } =
+        client.call(v1::ListRootsRequest {}).await?;
     let today = members::today(described, &members::ask(&connect, &status).await?, &admitted);
     let addresses = described.node_addresses();
     let nodes = || described.nodes.iter().zip(&addresses);
@@ -155,7 +156,13 @@ async fn with_region(
     if !invited.is_empty() {
         check_new_root(&today.description)?;
     }
-    if let Some(node) = lost {
+    if let Some(node_id) = lost.as_ref().map(|it| it.node_id).filter(|it| fresh_nodes.contains(it))
+    {
+        client.call(v1::RetireNodeRequest { node_id, lost: Some(true) }).await?;
+        errln!(
+            "node {node_id} was removed. Its disk opens nothing, so the CA and the recovery key stay"
+        );
+    } else if let Some(node) = lost {
         client
             .call(v1::RemoveNodeRequest { node_id: node.node_id, end_old_certificates: None })
             .await?;

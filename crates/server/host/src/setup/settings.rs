@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::Path;
 
+use keyward_model::root_kinds::{CHOICES, PEERS};
 use keyward_node::Config;
 use keyward_terminal::DEFAULT_CONFIG_FILE;
 use toml::{Table, Value, toml};
@@ -80,6 +81,7 @@ pub fn grpc_port(description: &Description) -> u16 {
 /// Returns what Keyward chooses for a kind of root.
 fn root_defaults(provider: &str) -> Table {
     match provider {
+        PEERS => toml!(provider = PEERS),
         "file" => toml!(path = "root.key"),
         "tpm" => toml!(path = "root.tpm"),
         "aws-kms" => toml!(path = "root.kms"),
@@ -183,7 +185,16 @@ pub fn check(description: &Description) -> Result<(), Wrong> {
         return Err(Wrong::at(&format!("settings.{name}"), why));
     }
     match description.provider() {
-        "" => return Err(Wrong::at("root", "name the kind of root, as in provider = \"file\"")),
+        "" => {
+            let why = format!(
+                "choose what protects the keys, as in [root] provider = \"tpm\":\n{CHOICES}"
+            );
+            return Err(Wrong::at("root", why));
+        }
+        PEERS if description.nodes.len() == 1 => {
+            let why = "no other node could unlock this one: list more nodes, or name another kind of root";
+            return Err(Wrong::at("root.provider", why));
+        }
         "shamir" => {
             let why = "a node cannot start with a root in shares: name another kind, and add that one later";
             return Err(Wrong::at("root.provider", why));

@@ -8,8 +8,8 @@ use keyward_hsm::{
     ArenaConfig, FileOpener, Hsm, HsmConfig, HsmError, MemoryRoot, ROOTS_MAX, RootId, RootProvider,
 };
 use keyward_node::config::{Config, HsmSection};
-use keyward_node::roots;
 use keyward_node::roots::OfflineRoots;
+use keyward_node::unlock;
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::State;
 use keyward_terminal::Failure;
@@ -84,10 +84,9 @@ impl OfflineHsm {
         node: &RootsArgs,
         create: bool,
     ) -> Result<Self, Failure> {
-        let (own, node) = (config.clone(), node.clone());
-        let OfflineRoots { own, others, unavailable } = RealEnv
-            .blocking(move || roots::open_offline(&own, &node.roots_of, &node.share, create))
-            .await?;
+        let keys = self.recovery_key.as_ref().map(TrustedKey::secrets).unwrap_or_default();
+        let OfflineRoots { own, others, unavailable, .. } =
+            unlock::open_offline(config, (&node.roots_of, &node.share), &keys, create).await?;
         let ids = own.iter().map(|root| root.identity().clone()).collect();
         for root in own.into_iter().chain(others) {
             match self.hsm.add_root(root) {

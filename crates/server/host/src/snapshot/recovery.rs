@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use keyward_authority::fingerprint;
 use keyward_env::{Env, RealEnv};
-use keyward_hsm::Hsm;
+use keyward_hsm::{Hsm, RecoverySecret};
 use keyward_node::recovery_key::{PrivatePart, read_private};
 use keyward_snapshot::{Header, Reader, SnapshotError, Trailer};
 use keyward_terminal::{ConnectArgs, Failure, pem};
@@ -71,6 +71,10 @@ impl TrustedKey {
     fn key_for(&self, header: &Header) -> Option<&PrivatePart> {
         let wanted = &header.recovery.as_ref()?.fingerprint;
         self.keys.iter().find(|key| key.public.fingerprint() == *wanted)
+    }
+
+    pub fn secrets(&self) -> Vec<&RecoverySecret> {
+        self.keys.iter().map(|key| &key.secret).collect()
     }
 
     /// Returns whether a snapshot says that it is for one of the keys.

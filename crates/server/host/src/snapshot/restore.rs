@@ -23,6 +23,7 @@ mod warnings;
 use std::path::PathBuf;
 
 use clap::Args;
+use keyward_hsm::RootKind;
 use keyward_model::KeyId;
 use keyward_snapshot::Header;
 use keyward_terminal::output::Format;
@@ -34,7 +35,7 @@ use super::RootsArgs;
 use super::content::open;
 use super::recovery::RecoveryKeyArgs;
 use super::restore_error::RestoreError;
-use crate::cluster::config_file::NodeArgs;
+use crate::cluster::config_file::{NodeArgs, PlainRoot};
 
 pub use self::directory_base::snapshot_newest_directory;
 pub use self::ends::{FetchedEnd, StoredEnd};
@@ -131,6 +132,14 @@ impl RestoreArgs {
         (self.node.config, self.has_kit) = (config, true);
     }
 
+    /// Chooses the root of a node without a configuration: a file, unless the Region had roots of the kind `peers`.
+    fn with_default_root(&self, is_split: bool) -> Self {
+        let mut args = self.clone();
+        args.node.default_root =
+            Some(if is_split && !self.rehearsal { PlainRoot::Peers } else { PlainRoot::File });
+        args
+    }
+
     /// Returns whether a recovery key is to open the snapshot.
     #[must_use]
     pub fn has_recovery_key(&self) -> bool {
@@ -159,6 +168,8 @@ pub async fn restore(
     args: &RestoreArgs,
     store: Option<&StoreContents>,
 ) -> Result<Restored, Failure> {
+    let is_split = args.header()?.roots.iter().any(|it| RootKind::Peers.is_of(&it.root));
+    let args = &args.with_default_root(is_split);
     let (plan, offline_hsm) = Plan::make(connect, args, store).await?;
     let report = format.map(|format| Report { format, args, store, plan: &plan });
     report.iter().for_each(Report::print_plan);

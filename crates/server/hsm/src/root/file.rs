@@ -19,7 +19,7 @@ const OWNER_ONLY: u32 = 0o600;
 /// The bits of a file mode that are about reading and writing.
 const READ_AND_WRITE: u32 = 0o666;
 
-/// A root key of 32 random bytes in a file of mode 0600. This is the default root. It is as safe as
+/// A root key of 32 random bytes in a file of mode 0600. It is as safe as
 /// the disk and the user account that hold it. Back it up separately from the data that it
 /// protects.
 pub struct FileRoot {

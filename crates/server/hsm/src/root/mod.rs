@@ -5,6 +5,7 @@ mod file;
 mod memory;
 mod params;
 mod passphrase;
+mod peers;
 mod remote;
 mod shamir;
 mod shares;
@@ -24,6 +25,7 @@ pub use self::file::FileRoot;
 pub use self::memory::MemoryRoot;
 pub use self::params::ArgonParams;
 pub use self::passphrase::{PASSPHRASE_BYTES_MIN, PassphraseRoot};
+pub use self::peers::{Half, PeersRoot};
 pub use self::remote::{RemoteCall, RemoteKey, RemoteRoot};
 pub use self::shamir::{ShamirRoot, ShareProgress};
 pub use self::shares::SHARE_CHARS;
@@ -100,6 +102,8 @@ pub enum RootKind {
     Tpm,
     /// [`RemoteRoot`].
     AwsKms,
+    /// [`PeersRoot`].
+    Peers,
 }
 
 impl RootKind {
@@ -114,6 +118,7 @@ impl RootKind {
             Self::Pkcs11 => "pkcs11",
             Self::Tpm => "tpm",
             Self::AwsKms => "awskms",
+            Self::Peers => "peers",
         }
     }
 

@@ -72,7 +72,8 @@ impl InvitationFile {
                 peer.disk().adapt_key(version);
                 peer.disk().write().and_then(|()| peer.disk().signing_request())
             });
-            let request = entry::join_request(config, saved.await?, self.root.clone());
+            let request =
+                entry::join_request(config, &invited, saved.await?, self.root.clone()).await?;
             entry.join(&client, request, Duration::ZERO).await.map_err(|error| {
                 if error.retryable || error.outcome_unknown {
                     pause = RETRY_INTERVAL;

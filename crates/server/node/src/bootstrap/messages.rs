@@ -1,4 +1,4 @@
-//! The requests that the bootstrap secret allows. They are JSON, and hold nothing secret.
+//! The requests that the bootstrap secret allows. They are JSON. Only a refresh holds a secret.
 
 use std::io;
 use std::time::Duration;
@@ -7,6 +7,7 @@ use keyward_connection::{BootstrapError, BootstrapSecret, ask_with_secret};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::{Answer, Question};
 use keyward_service::ClaimedCertificate;
+use keyward_splits::{Inquiry, Refresh};
 use serde::{Deserialize, Serialize};
 
 /// How long a request may take, with its name lookup and its connection.
@@ -21,6 +22,8 @@ pub enum Request {
     Claim(Vec<u8>),
     /// The operator lets a node with `bootstrap.await_operator` take part in a founding.
     Found,
+    /// The empty node at this address splits its root.
+    Refresh(String, Refresh),
 }
 
 /// What the node responds.
@@ -36,6 +39,8 @@ pub enum Response {
     Rejected(String),
     /// The node no longer waits for the operator.
     Released,
+    /// The node has taken a step of a refresh.
+    Refreshed(Option<Inquiry>),
 }
 
 /// Sends a request to the node at `address`.
@@ -46,7 +51,7 @@ pub async fn send(
 ) -> Result<Response, BootstrapError> {
     let target = keyward_client::host_and_port(address);
     let target = target.ok_or_else(|| io::Error::other("the address is not HOST:PORT"))?;
-    let request = serde_json::to_vec(request).map_err(io::Error::other)?;
+    let request = zeroize::Zeroizing::new(serde_json::to_vec(request).map_err(io::Error::other)?);
     let response = RealEnv.timeout(TIMEOUT, ask_with_secret(target, secret, &request)).await;
     let response = response.ok_or_else(|| io::Error::from(io::ErrorKind::TimedOut))??;
     Ok(serde_json::from_slice(&response).map_err(io::Error::other)?)

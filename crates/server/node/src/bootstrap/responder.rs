@@ -54,6 +54,12 @@ impl Responder {
                 waiting.release();
                 Response::Released
             }
+            (Role::Waiting(waiting), Request::Refresh(owner, step)) => {
+                waiting.hold(owner, step).await.map_or_else(Response::Rejected, Response::Refreshed)
+            }
+            (Role::Member { .. }, Request::Refresh(..)) => {
+                Response::Rejected("the Region exists".to_owned())
+            }
             (Role::Member { .. }, Request::Found) => Response::Released,
             (Role::Member { admissions, .. }, Request::Question(question)) => {
                 Response::Answer(answer_as_member(admissions, &question))
@@ -91,9 +97,5 @@ impl BootstrapHandler for Responder {
             };
             serde_json::to_vec(&response).unwrap_or_default()
         })
-    }
-
-    fn serves_others(&self) -> bool {
-        matches!(self.role, Role::Member { .. })
     }
 }

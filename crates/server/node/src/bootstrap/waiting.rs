@@ -5,14 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use axum::Router;
-use axum::http::StatusCode;
-use axum::routing::get;
 use futures_util::future::join_all;
-use keyward_connection::{BootstrapSecret, Terminator, TlsMode};
+use keyward_connection::{BootstrapSecret, TlsMode};
 use keyward_env::{Env, RealEnv};
 use keyward_founding::{Answer, Peer, Question, Standing, Step, Terms};
 use keyward_listener::Listener;
+use keyward_roots::RootSpec;
+use keyward_splits::{Inquiry, Refresh, SharedSplits};
 use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
@@ -23,11 +22,11 @@ use super::invitation_file::InvitationFile;
 use super::messages::{self, Request, Response};
 use super::responder::{Responder, Role};
 use crate::config::{BootstrapSection, Config};
-use crate::node_key::anonymous_files;
-use crate::notify;
 use crate::setup::entry::Entry;
 use crate::setup::preflight;
 use crate::setup::record::{PrivateKey, Record};
+use crate::unlock::{self, Keeper};
+use crate::{notify, splits_file};
 
 /// The interval between rounds of questions.
 const ROUND_INTERVAL: Duration = Duration::from_millis(500);
@@ -42,6 +41,11 @@ pub struct Waiting {
     /// Whether the node may take part in a founding. The operator's go-ahead is not stored on disk,
     /// so it does not survive a total loss.
     is_released: AtomicBool,
+    splits: Arc<SharedSplits>,
+    /// The other peers.
+    others: Vec<String>,
+    /// Whether the node's key would survive a crash, so that it may promise.
+    can_restart: AtomicBool,
 }
 
 impl Waiting {
@@ -55,7 +59,31 @@ impl Waiting {
     }
 
     pub async fn answer(self: &Arc<Self>, question: Question) -> Result<Answer, String> {
+        if question.wants_promise && !self.can_restart.load(Ordering::Relaxed) {
+            return Err("it has not given each peer a half of its root yet".to_owned());
+        }
         self.with_peer(move |peer| peer.answer(&question)).await
+    }
+
+    async fn may_found(self: &Arc<Self>) -> bool {
+        self.with_peer(|peer| matches!(peer.standing(), Standing::Empty | Standing::Promised(_)))
+            .await
+    }
+
+    /// Takes a step of a peer's refresh. Once the Region exists, the secret no longer allows that.
+    pub async fn hold(
+        self: &Arc<Self>,
+        owner: String,
+        step: Refresh,
+    ) -> Result<Option<Inquiry>, String> {
+        if !self.others.contains(&owner) || !self.may_found().await {
+            return Err(format!("it founds no Region with {owner}"));
+        }
+        let owner = keyward_splits::Peer { node: None, address: owner };
+        self.splits
+            .step(&RealEnv, move |it| it.answer(&owner, step))
+            .await
+            .map_err(|e| e.to_string())
     }
 
     pub fn release(&self) {
@@ -107,52 +135,32 @@ pub async fn wait(
     let is_released = AtomicBool::new(!section.await_operator || standing != Standing::Empty);
     let peer = Peer::new(config.address(), key, Terms::default(), standing, record);
     let reason = Mutex::new(("the first answers of its peers".to_owned(), Duration::ZERO));
-    let waiting = Arc::new(Waiting { peer: Mutex::new(peer), reason, is_released });
+    let (splits, own) = (splits_file::of(config)?, config.address());
+    let others = section.peers.iter().filter(|it| **it != own).cloned().collect();
+    let can_restart = AtomicBool::new(!matches!(config.root, RootSpec::Peers(_)));
+    let peer = Mutex::new(peer);
+    let waiting = Arc::new(Waiting { peer, reason, is_released, splits, others, can_restart });
     let mut rounds = Rounds { config, section, waiting: &waiting, keys: None };
     // The terms must be known before any peer can ask.
     if let Err(reason) = rounds.read_files().await? {
         waiting.set_reason(reason);
     }
 
-    let tls = anonymous_terminator(config)?;
+    let tls = unlock::anonymous_terminator(config)?;
+    RealEnv.spawn(Keeper::attach(&waiting.splits, &tls)?.run());
     Responder::attach(section, Role::Waiting(Arc::clone(&waiting)), &tls)?;
     let listener = Listener::bind(config.node.listen).await.map_err(Failure::from_error)?;
     let peers = tls.serve(listener, TlsMode::Mutual, std::future::pending(), |_, _| async {});
-    let health = match config.observe.listen {
-        Some(address) => Some(Listener::bind(address).await.map_err(Failure::from_error)?),
-        None => None,
-    };
-    let health = async {
-        if let Some(listener) = health {
-            let routes = health_routes(Arc::clone(&waiting));
-            crate::observe::serve_routes(listener, routes, config.proxy.clone()).await;
-        }
-    };
+    let shown = Arc::clone(&waiting);
+    let health = unlock::serve_health(config, move || shown.reason());
     // Otherwise `systemctl start` would block until the last peer is started.
     notify::send(notify::READY);
     tokio::select! {
+        biased;
+        failure = health => Err(failure),
+        () = peers => Err(Failure::new("the listener stopped")),
         start = rounds.run(root) => start,
-        _ = futures_util::future::join(peers, health) => Err(Failure::new("the listeners stopped")),
     }
-}
-
-/// Returns TLS for a node without a certificate. It only applies the limits of connections, and reads
-/// the headers of proxies.
-fn anonymous_terminator(config: &Config) -> Result<Terminator, Failure> {
-    let tls = Terminator::new(&anonymous_files(None)?).map_err(Failure::from_error)?;
-    tls.configure(config.limits, config.proxy.clone());
-    Ok(tls)
-}
-
-fn health_routes(waiting: Arc<Waiting>) -> Router {
-    let not_ready = move || {
-        let text = format!("not ready: waiting for {}\n", waiting.reason());
-        std::future::ready((StatusCode::SERVICE_UNAVAILABLE, text))
-    };
-    let alive = || std::future::ready("alive\n");
-    Router::new()
-        .route("/livez", get(alive).options(alive))
-        .route("/readyz", get(not_ready.clone()).options(not_ready))
 }
 
 struct Rounds<'a> {
@@ -189,13 +197,39 @@ impl Rounds<'_> {
         Ok(Ok(secret))
     }
 
+    /// Splits this node's root. Returns the peers that have no half of it, with the reason.
+    async fn give_pads(
+        &self,
+        secret: &BootstrapSecret,
+    ) -> Result<BTreeMap<String, String>, Failure> {
+        let Waiting { splits, others, can_restart, .. } = &**self.waiting;
+        if !matches!(self.config.root, RootSpec::Peers(_)) || !self.waiting.may_found().await {
+            return Ok(BTreeMap::new());
+        }
+        let lacking = super::pads::give(splits, secret, (&self.config.address(), others)).await;
+        if let Some(key) =
+            self.keys.as_ref().and_then(|it| it.recovery.clone()).filter(|_| lacking.is_empty())
+        {
+            unlock::step(self.config, move |it| it.seal_for_recovery(&key)).await?;
+        }
+        can_restart.store(lacking.is_empty(), Ordering::Relaxed);
+        Ok(lacking)
+    }
+
     async fn ask_peers(&self, secret: &BootstrapSecret) -> Result<Step, Failure> {
+        let lacking = self.give_pads(secret).await?;
         let ask = |question: Question| async {
             let peer = question.to.clone();
             let answer = match messages::send(&peer, secret, &Request::Question(question)).await {
+                // The founder would promise.
+                Ok(Response::Answer(Answer::Empty { .. }))
+                    if let Some(why) = lacking.get(&peer) =>
+                {
+                    Err(why.clone())
+                }
                 Ok(Response::Answer(answer)) => Ok(answer),
                 Ok(Response::Later(why) | Response::Rejected(why)) => Err(why),
-                Ok(Response::Claimed(_) | Response::Released) => {
+                Ok(Response::Claimed(_) | Response::Released | Response::Refreshed(_)) => {
                     Err("its answer is for another request".to_owned())
                 }
                 Err(error) => Err(error.to_string()),

@@ -24,7 +24,7 @@ use crate::config::Config;
 use crate::credentials::{self, Credentials};
 use crate::development::Development;
 use crate::issuer_client::HttpsIssuers;
-use crate::{aws_certificate, observe};
+use crate::{aws_certificate, observe, splits_file, unlock};
 
 /// With this variable, a node generates no RSA key before a call needs one. That saves seconds of
 /// CPU time at each start, for tests that start many nodes.
@@ -83,6 +83,11 @@ pub(super) async fn serve(
     kms.certificates
         .set_credentials(Arc::new(Credentials::new(grpc_server.terminator(), reloaded)));
     kms.cluster.set_key_store(keys);
+    let splits = splits_file::of(&config)?;
+    let keeper = unlock::Keeper::attach(&splits, &grpc_server.terminator())?;
+    kms.cluster.set_splits(Arc::clone(&splits), Arc::new(keeper.clone()));
+    RealEnv.spawn(keeper.run());
+    RealEnv.spawn(unlock::lend(splits, config.node.data.clone()));
     let data = config.node.data.clone();
     kms.cluster.set_eraser(Arc::new(move || crate::retired::erase(&data)));
     if config.node.allow_fault_rules || development.is_some() {

@@ -8,6 +8,7 @@ use keyward_env::{Env, RealEnv};
 use keyward_founding::Admission;
 use keyward_model::ErrorCode;
 use keyward_proto::v1;
+use keyward_roots::RootSpec;
 use keyward_terminal::{Failure, pem};
 use serde::{Deserialize, Serialize};
 
@@ -128,15 +129,30 @@ impl Entry {
 }
 
 /// Returns the request with which this machine uses an invitation. `root` is the id of its root.
-pub fn join_request(config: &Config, signing_request: Vec<u8>, root: String) -> v1::JoinRequest {
-    v1::JoinRequest {
+pub async fn join_request(
+    config: &Config,
+    invited: &v1::InviteResponse,
+    signing_request: Vec<u8>,
+    root: String,
+) -> Result<v1::JoinRequest, Failure> {
+    let members = invited.endpoints.clone();
+    let pad = match config.root {
+        RootSpec::Peers(_) => crate::unlock::step(config, move |it| {
+            keyward_splits::encode(&it.offer_for_joining(&members)?)
+        })
+        .await?
+        .to_vec(),
+        _ => Vec::new(),
+    };
+    Ok(v1::JoinRequest {
+        pad,
         certificate_signing_request: signing_request,
         address: config.address(),
         newest_region_version: keyward_state::RegionVersion::NEWEST.number().into(),
         clock_ms: None,
         lease_ms: Some(config.timers.timers().lease_ttl_ms),
         root_id: Some(root),
-    }
+    })
 }
 
 /// Asks the Region to add the running node, until that succeeds or is rejected for good. `failed`

@@ -3,11 +3,10 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use keyward_roots::RootSpec;
 use keyward_terminal::Failure;
 
 use super::record::Record;
-use crate::config::Config;
+use crate::config::{Config, SPLITS_FILE};
 
 /// The directory in which a restore fills the stores, in the data directory.
 const DRAFT_DIRECTORY: &str = ".restoring";
@@ -118,8 +117,9 @@ impl FileRollback {
     }
 
     /// Records a root that other code will create.
-    pub fn will_create_root(&mut self, root: &RootSpec) {
-        if let Some(path) = root.new_file() {
+    pub fn will_create_root(&mut self, config: &Config) {
+        self.will_create(&config.node.data.join(SPLITS_FILE));
+        if let Some(path) = config.root.new_file() {
             self.will_create(path);
         }
     }

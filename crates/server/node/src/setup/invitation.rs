@@ -5,8 +5,9 @@ use std::path::Path;
 
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind};
-use keyward_model::Region;
+use keyward_model::{Region, RegionVersion};
 use keyward_proto::v1;
+use keyward_roots::RootSpec;
 use keyward_terminal::Failure;
 use keyward_terminal::invitation::INVITATION;
 use prost::Message;
@@ -65,6 +66,16 @@ pub fn check(config: &Config, invited: &v1::InviteResponse) -> Result<(), Failur
         return Err(Failure::new(format!(
             "node.region is {own}, but the invitation is for {region}"
         )));
+    }
+    if matches!(config.root, RootSpec::Peers(_))
+        && invited.region_version < RegionVersion::PEER_ROOTS.number().into()
+    {
+        return Err(Failure::new(format!(
+            "a root of the kind peers needs Region version {}, and this Region has {}",
+            RegionVersion::PEER_ROOTS,
+            invited.region_version
+        ))
+        .next("run `keyward cluster upgrade finalize`, and create a new invitation"));
     }
     match config.node.id.filter(|id| *id != invited.node_id) {
         None => Ok(()),

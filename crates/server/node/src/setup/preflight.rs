@@ -3,15 +3,20 @@
 
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use keyward_env::{Env, RealEnv};
 use keyward_hsm::Hsm;
+use keyward_roots::RootSpec;
 use keyward_terminal::{AtomicFile, Failure};
 
 use super::create_directory;
 use super::record::Record;
 use crate::config::Config;
-use crate::roots;
+use crate::{roots, splits_file, unlock};
+
+/// How long a machine that may have used its invitation waits for the member that has its pad.
+const JOINED_PATIENCE: Duration = Duration::from_secs(5);
 
 /// Fails if the data directory holds anything but the record of a node that has not started yet.
 pub fn check_empty(config: &Config) -> Result<(), Failure> {
@@ -57,10 +62,24 @@ fn check_writable(file: &Path) -> Result<(), Failure> {
 pub async fn check_machine(config: &Config, record: &mut Record) -> Result<String, Failure> {
     check_addresses(config)?;
     crate::aws_certificate::load(config)?;
+    if matches!(config.root, RootSpec::Peers(_)) {
+        open_split_root(config, record).await?;
+    }
     let config = config.clone();
     let hsm = RealEnv.blocking(move || check_files(&config)).await?;
     record.open_key(&hsm).await?;
     Ok(hsm.root_id().to_string())
+}
+
+/// Gets the root of an earlier attempt back if somebody may know its key, and otherwise creates one.
+async fn open_split_root(config: &Config, record: &Record) -> Result<(), Failure> {
+    if record.has_key() {
+        unlock::wait(config, record.is_unknown().then_some(JOINED_PATIENCE)).await?;
+    }
+    match splits_file::of(config)?.view().roots.is_empty() {
+        true => unlock::create_root(config).await,
+        false => Ok(()),
+    }
 }
 
 fn check_files(config: &Config) -> Result<Arc<Hsm>, Failure> {

@@ -92,12 +92,21 @@ impl Record {
         }
     }
 
+    /// Returns whether no founder depends on the node's key.
+    pub(super) fn is_unknown(&self) -> bool {
+        matches!(self.standing, Standing::Empty | Standing::Late { promised: false })
+    }
+
+    /// Returns whether the node has stored a key, as it does before it uses an invitation.
+    pub(super) fn has_key(&self) -> bool {
+        self.sealed_key.is_some()
+    }
+
     /// Opens the node's key with the root of `hsm`. Creates a key if there is none, or if the root has
     /// changed before a founder can know the key.
     pub(super) async fn open_key(&mut self, hsm: &Hsm) -> Result<(), Failure> {
         let root = hsm.root_id();
-        let is_unknown =
-            matches!(self.standing, Standing::Empty | Standing::Late { promised: false });
+        let is_unknown = self.is_unknown();
         let key = match &self.sealed_key {
             _ if !self.key.0.is_empty() => Zeroizing::new(self.key.0.clone()),
             Some(sealed) if sealed.is_for(&root) || !is_unknown => {

@@ -41,6 +41,8 @@ pub struct InvitationBundle {
     pub private_key: zeroize::Zeroizing<Vec<u8>>,
     /// The encoded keys of the members. Empty unless a retired node knows the key of the authority.
     pub member_keys: Vec<u8>,
+    /// The kind of root for a machine whose operator names none.
+    pub default_root: Option<&'static str>,
 }
 
 /// The identity that a machine gets for its invitation.
@@ -91,6 +93,7 @@ impl<E: NodeEnv> Cluster<E> {
             authority: facts.ca_certificate.clone(),
             certificate: issued.certificate,
             private_key,
+            default_root: super::peer_roots::default_root(&state),
             // The state is read after the change, and any later retirement ends the invitation.
             member_keys: match self.host.node.checks_node_keys() {
                 true => codec::encode(&self.keys_of_members()),
@@ -129,6 +132,9 @@ impl<E: NodeEnv> Cluster<E> {
         }
         if let Some(root) = root.and_then(|id| id.parse::<keyward_hsm::RootId>().ok()) {
             state.check_joining_root(root.provider())?;
+            if keyward_hsm::RootKind::Peers.is_of(&root) {
+                super::peer_roots::check_peers_possible(&state)?;
+            }
         }
         let offset_from = |now: i64| clock_ms.map_or(0, |clock| clock.saturating_sub(now));
         let offset_ms = match self.host.node.median_clock() {
@@ -159,13 +165,15 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Uses an invitation. Returns the id of the new node, and a certificate for the key of the
-    /// signing request. `newest` is the newest Region version that the machine's binary can run.
+    /// signing request. `newest` is the newest Region version that the machine's binary can run. `pad` is
+    /// empty, or a half of its root.
     pub async fn join(
         &self,
         call: OperatorCall<InvitationId>,
         request: &[u8],
         address: String,
         newest: RegionVersion,
+        pad: &[u8],
     ) -> Result<JoinedNode, KmsError> {
         let OperatorCall { caller: invitation, state, deadline, .. } = call;
         let hosts = node_hosts(&address)?;
@@ -188,6 +196,7 @@ impl<E: NodeEnv> Cluster<E> {
         };
         sign(NodeId::MAX)?;
         let key = requested_key(request).ok().map(|key| fingerprint(&key));
+        self.hold_for_joining((&invitation, key), &address, pad).await?;
         let used = Command::UseInvitation { id: invitation, address: address.clone(), key };
         let Reply::Node(node) = self.host.change(deadline, used).await? else {
             return Err(internal_error("unexpected response type", &"UseInvitation"));
@@ -229,7 +238,11 @@ impl<E: NodeEnv> Cluster<E> {
     pub(crate) async fn request_promotion(&self, state: &State) -> Result<(), KmsError> {
         let me = self.host.node.id();
         let follows = self.host.node.members().iter().any(|m| m.node == me && !m.voter);
-        if follows && was_invited(state, me) && self.host.node.admit_now().is_ok() {
+        if follows
+            && was_invited(state, me)
+            && self.has_given_pads()
+            && self.host.node.admit_now().is_ok()
+        {
             self.host
                 .run_on_leader(
                     LeaderCommand::Promote { node: me },

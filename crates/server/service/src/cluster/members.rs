@@ -264,12 +264,17 @@ impl<E: NodeEnv> Cluster<E> {
             ));
         }
         if !has_left {
-            self.check_unlockable_without(node)?;
+            self.check_unlockable_without(node).await?;
+            let leaving = self.other_members().into_iter().find(|member| member.node == node);
             self.host
                 .node
                 .remove(node, self.host.remaining(deadline))
                 .await
                 .map_err(membership_error)?;
+            if let Some(leaving) = leaving {
+                // The new authority shuts the node out, whoever still unlocks it.
+                drop(self.erase_splits_with(&leaving).await);
+            }
         }
         // Replace the authority before the roots are removed. If this call is interrupted
         // in between, the operator can repeat the removal, which then continues here.
@@ -279,10 +284,11 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Fails if nobody could unlock the Region once this member has left.
-    pub(super) fn check_unlockable_without(&self, node: NodeId) -> Result<(), KmsError> {
+    pub(super) async fn check_unlockable_without(&self, node: NodeId) -> Result<(), KmsError> {
         let mut members = self.host.node.members();
         members.retain(|member| member.node != node);
-        check_stays_unlockable(&self.host.node.state(), &members, |_| true)
+        check_stays_unlockable(&self.host.node.state(), &members, |_| true)?;
+        self.check_holders_without(node).await
     }
 
     pub(crate) async fn transfer_as_leader(

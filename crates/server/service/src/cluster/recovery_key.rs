@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use keyward_authority::{CERTIFICATE_BACKDATED_MS, fingerprint};
-use keyward_hsm::{Export, Hsm, check_recovery_key};
+use keyward_hsm::{Export, Hsm, RootKind, check_recovery_key};
 use keyward_model::{ErrorCode, KmsError, Timestamp};
 use keyward_raft::NodeEnv;
 use keyward_snapshot::{Recovery, SnapshotError};
@@ -97,6 +97,13 @@ impl<E: NodeEnv> Cluster<E> {
                     "the Region has no recovery key with that fingerprint",
                 )
             })?;
+        if let Some(root) = call.state.roots.values().find(|it| RootKind::Peers.is_of(&it.id)) {
+            return Err(invalid_state(format!(
+                "node {} has a root of the kind peers, so only the recovery key opens its backups, or unlocks it \
+                 alone: replace the key with `keyward recovery-key set` instead",
+                root.node
+            )));
+        }
         self.host.change(call.deadline, Command::RemoveRecoveryKey { public_key }).await?;
         tracing::warn!(by = %call.caller.principal, fingerprint = expected, "the recovery key was removed");
         Ok(())

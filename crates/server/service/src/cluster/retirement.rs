@@ -10,7 +10,7 @@ use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::AsyncRuntime;
 use keyward_raft::Member;
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, NodeKey};
+use keyward_state::{Command, NodeKey, RegionVersion};
 
 use super::Cluster;
 use super::status::STATUS_TIMEOUT;
@@ -39,17 +39,28 @@ impl<E: NodeEnv> Cluster<E> {
         self.eraser.get_or_init(|| eraser);
     }
 
-    /// Retires a running node.
-    pub async fn retire_node(&self, call: OperatorCall, node: NodeId) -> Result<(), KmsError> {
-        if self.host.node.leader_id() == Some(node) {
-            self.check_retirement(node).await?;
+    /// Retires a running node, or a lost one whose disk opens nothing.
+    pub async fn retire_node(
+        &self,
+        call: OperatorCall,
+        node: NodeId,
+        is_lost: bool,
+    ) -> Result<(), KmsError> {
+        if is_lost {
+            call.state
+                .version()
+                .require(RegionVersion::PEER_ROOTS, "the removal of a lost node with --lost")?;
+        }
+        if self.host.node.leader_id() == Some(node) && !is_lost {
+            self.check_retirement(node, is_lost).await?;
             self.host.run_on_leader(LeaderCommand::Transfer { to: None }, call.deadline).await?;
         }
-        self.host.run_on_leader(LeaderCommand::RetireNode { node }, call.deadline).await.map(drop)
+        let command = LeaderCommand::RetireNode { node, is_lost };
+        self.host.run_on_leader(command, call.deadline).await.map(drop)
     }
 
-    /// Returns the member, if it responds, and all other members can do without its data.
-    async fn check_retirement(&self, node: NodeId) -> Result<Member, KmsError> {
+    /// Returns the member, if it responds or is lost as the operator says, and all other members can do without it.
+    async fn check_retirement(&self, node: NodeId, is_lost: bool) -> Result<Member, KmsError> {
         let (state, members) = (self.host.node.state(), self.host.node.members());
         let Some(leaving) = members.iter().find(|member| member.node == node) else {
             return Err(match state.roots_of(node).next() {
@@ -62,13 +73,25 @@ impl<E: NodeEnv> Cluster<E> {
                 )),
             });
         };
-        let refuse =
-            |why: String| Err(invalid_state(format!("node {node} cannot retire, because {why}")));
+        let refuse = |why: String| {
+            Err(invalid_state(match is_lost {
+                true => format!(
+                    "node {node} cannot be removed as merely lost, because {why}. `keyward cluster remove {node}` \
+                     without --lost distrusts it, and replaces the CA"
+                ),
+                false => format!("node {node} cannot retire, because {why}"),
+            }))
+        };
         if !members.iter().any(|member| member.voter && member.node != node) {
             return refuse("it is the only voter: add another node first".to_owned());
         }
-        self.check_unlockable_without(node)?;
-        for member @ Member { node: id, .. } in &members {
+        self.check_unlockable_without(node).await?;
+        if is_lost && self.host.node.status_of(leaving, STATUS_TIMEOUT * 4).await.is_some() {
+            return refuse(format!("it runs: use `keyward cluster retire {node}`"));
+        }
+        for member @ Member { node: id, .. } in
+            members.iter().filter(|it| !is_lost || it.node != node)
+        {
             if self.host.node.status_of(member, STATUS_TIMEOUT * 4).await.is_none() {
                 return refuse(format!(
                     "node {id} does not respond: start it, or run `keyward cluster remove {id}` if it is lost"
@@ -101,31 +124,44 @@ impl<E: NodeEnv> Cluster<E> {
                 ));
             }
         }
+        if is_lost && let Err(why) = self.check_unexposed(node).await {
+            return refuse(why);
+        }
         Ok(leaving.clone())
     }
 
     pub(crate) async fn retire_node_as_leader(
         self: &Arc<Self>,
         node: NodeId,
+        is_lost: bool,
         deadline: Duration,
     ) -> Result<(), KmsError> {
-        let (leaving, this) = (self.check_retirement(node).await?, Arc::clone(self));
+        let (leaving, this) = (self.check_retirement(node, is_lost).await?, Arc::clone(self));
         // A caller that disconnects must not leave it half done.
-        let task = E::Runtime::spawn(async move { this.retire(leaving).await });
+        let task = E::Runtime::spawn(async move { this.retire(leaving, is_lost).await });
         let finished = self.host.env().timeout(self.host.remaining(deadline), task).await;
         finished.and_then(Result::ok).unwrap_or_else(|| {
             Err(KmsError::unknown_outcome(format!("the retirement of node {node} goes on: repeat the command in a minute, and it says what is left to do")))
         })
     }
 
-    async fn retire(&self, Member { node, address, .. }: Member) -> Result<(), KmsError> {
+    async fn retire(&self, leaving: Member, is_lost: bool) -> Result<(), KmsError> {
         let (host, _removal) = (&self.host, self.removals.read().await);
-        // If this fails, the reports of usage name the gap.
-        drop(host.call_peer(node, &address, &AppRequest::FlushUsage, STEP_TIMEOUT).await);
+        let (node, address) = (leaving.node, &leaving.address);
+        if !is_lost {
+            // If this fails, the reports of usage name the gap.
+            drop(host.call_peer(node, address, &AppRequest::FlushUsage, STEP_TIMEOUT).await);
+        }
         host.node.remove(node, FINISH_TIMEOUT).await.map_err(membership_error)?;
-        let erase = AppRequest::Erase(host.node.state().history_id());
-        let erased = host.call_peer(node, &address, &erase, FINISH_TIMEOUT).await;
-        erased.map_err(|why| unfinished(node, &format!("it may still have its data ({why})")))?;
+        let unexposed = self.erase_splits_with(&leaving).await;
+        if is_lost {
+            unexposed.map_err(|why| unfinished(node, &why))?;
+        } else {
+            let erase = AppRequest::Erase(host.node.state().history_id());
+            let erased = host.call_peer(node, address, &erase, FINISH_TIMEOUT).await;
+            erased
+                .map_err(|why| unfinished(node, &format!("it may still have its data ({why})")))?;
+        }
         let retired =
             host.change(host.boot_now() + FINISH_TIMEOUT, Command::RetireNode { node }).await;
         retired
@@ -141,6 +177,10 @@ impl<E: NodeEnv> Cluster<E> {
         let erase = Arc::clone(self.eraser.get().ok_or("this node cannot erase its data")?);
         self.host.audit.event("EraseNodeData", self.host.node.record_time(), "", &[]);
         env.blocking(move || erase()).await.map_err(|error| error.to_string())?;
+        if self.has_splits() {
+            let _owner = self.splits.owner.lock().await;
+            self.change_splits(keyward_splits::Splits::erase_all).await?;
+        }
         self.is_erased.store(true, Ordering::Relaxed);
         node.retire();
         Ok(())

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use keyward_hsm::{HsmError, ROOTS_MAX, RootHealth, RootId, RootProvider, SecretVec};
+use keyward_model::root_kinds::PEERS;
 use keyward_model::{ErrorCode, KmsError, NodeId, PrincipalArn, Reason};
 use keyward_raft::BoxFuture;
 use keyward_raft::NodeEnv;
@@ -271,11 +272,31 @@ impl<E: NodeEnv> Cluster<E> {
         if self.host.node.state().roots_of(me).count() >= ROOTS_MAX {
             return Err(invalid_state(HsmError::TooManyRoots { roots_max: ROOTS_MAX }.to_string()));
         }
-        if let Some(provider) = self.roots.provider_in(&spec) {
-            self.host.node.state().root_kinds.check(&provider)?;
+        let provider = self.roots.provider_in(&spec);
+        if let Some(provider) = &provider {
+            self.host.node.state().root_kinds.check(provider)?;
         }
-        let root = self.roots.add(spec, keepers).await.map_err(invalid_state)?;
-        let id = root.identity().clone();
+        let root = match provider.as_deref() {
+            Some(PEERS) if !keepers.is_empty() => Err("only a Shamir root has keepers".to_owned()),
+            Some(PEERS) if self.other_members().is_empty() => Err(
+                "no other node could unlock this one: add nodes first (`keyward cluster invite`)"
+                    .to_owned(),
+            ),
+            Some(PEERS) => {
+                super::peer_roots::check_peers_possible(&self.host.node.state())?;
+                self.add_peer_root().await
+            }
+            _ => self.roots.add(spec, keepers).await,
+        };
+        self.use_new_root(root.map_err(invalid_state)?).await
+    }
+
+    /// Seals the domain keys and the TLS key for a root that was just recorded.
+    pub(super) async fn use_new_root(
+        &self,
+        root: Arc<dyn RootProvider>,
+    ) -> Result<RootResponse, KmsError> {
+        let (id, me) = (root.identity().clone(), self.host.node.id());
         let owner = self.host.node.state().roots.get(&id).map(|known| known.node);
         let refusal = match owner.filter(|owner| *owner != me) {
             Some(owner) => Some(format!(
@@ -358,7 +379,7 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Removes a root of this node, first from the node's own record. From then on housekeeping
     /// removes the root from the replicated state, even if this call fails.
-    async fn remove_own_root(&self, root: RootId) -> Result<(), KmsError> {
+    pub(super) async fn remove_own_root(&self, root: RootId) -> Result<(), KmsError> {
         let sealed = self.seal_own_key().await;
         let state = self.host.node.state();
         let stored = self.roots.list();
@@ -411,6 +432,15 @@ impl<E: NodeEnv> Cluster<E> {
                  could not start while the Region is down: add a root that does not need this \
                  Region first (`keyward root add`)",
                 self.host.node.id()
+            ))
+            .because(Reason::LastRoot));
+        }
+        if root.provider() != PEERS
+            && sufficient.iter().all(|other| other.id.provider() == PEERS)
+            && self.other_members().is_empty()
+        {
+            return Err(invalid_state(format!(
+                "{root} cannot be removed, because no other node could unlock this one: add nodes first"
             ))
             .because(Reason::LastRoot));
         }

@@ -65,6 +65,8 @@ pub struct MemberStatus {
     /// The newest Region version that the node's binary can run.
     pub newest_version: Option<RegionVersion>,
     pub faults: NodeFaults,
+    /// Whom the node waits for, if it is locked.
+    pub waits_for: Option<String>,
 }
 
 impl<E: NodeEnv> Cluster<E> {
@@ -99,11 +101,16 @@ impl<E: NodeEnv> Cluster<E> {
             .flatten()
             .flat_map(|status| status.clock_offsets_ms.iter().copied())
             .collect();
+        let locks = members
+            .iter()
+            .zip(&statuses)
+            .map(|(member, status)| self.lock_of(member, status.is_some()));
+        let locks = futures_util::future::join_all(locks).await;
         let nodes = members
             .iter()
-            .zip(statuses)
+            .zip(statuses.into_iter().zip(locks))
             .zip(versions.into_iter().zip(faults))
-            .map(|((member, status), (newest_version, faults))| MemberStatus {
+            .map(|((member, (status, waits_for)), (newest_version, faults))| MemberStatus {
                 node: member.node,
                 address: member.address.clone(),
                 voter: member.voter,
@@ -116,6 +123,7 @@ impl<E: NodeEnv> Cluster<E> {
                 status,
                 newest_version,
                 faults,
+                waits_for,
             })
             .collect();
         Ok(ClusterStatus {

@@ -158,6 +158,11 @@ impl<E: NodeEnv> Secrets<E> {
     pub async fn status(&self, call: &OperatorCall) -> Option<ReplacementStatus> {
         let replacement = call.state.secret_replacement().clone()?;
         let mut steps = replacement.open_steps(&call.state);
+        let mut distrusted =
+            call.state.disks.distrusted_roots.iter().filter_map(|it| call.state.roots.get(it));
+        if let Some(ReplacementStep::DomainKey(node @ None)) = steps.first_mut() {
+            *node = distrusted.next().map(|root| root.node);
+        }
         let names_node = |it: &ReplacementStep| {
             matches!(it, ReplacementStep::DomainKey(Some(_)) | ReplacementStep::NodeCertificate(_))
         };

@@ -48,8 +48,6 @@ impl Tx<'_, State> {
             ));
         }
         self.cluster()
-            .put_root(Root { id: initialization.root.clone(), node: initialization.node });
-        self.cluster()
             .put_domain_key(DomainKey { sealed: initialization.domain_key.clone(), created: now });
         self.cluster().put_region(RegionFacts {
             region: initialization.region.clone(),
@@ -63,6 +61,8 @@ impl Tx<'_, State> {
             version: initialization.version,
             has_retired: false,
         });
+        self.cluster()
+            .add_root(Root { id: initialization.root.clone(), node: initialization.node });
         if let Some(public_key) = &initialization.recovery_key {
             self.cluster().set_recovery_key(public_key, &initialization.ca_certificate)?;
         }

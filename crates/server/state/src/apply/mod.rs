@@ -213,6 +213,7 @@ impl Tx<'_, State> {
             Command::RevokeCertificate { arn, serial } => {
                 self.identities().revoke_certificate(arn, serial)
             }
+            Command::AcceptFileRoots(()) => self.cluster().accept_file_roots(),
             Command::SetRootKinds(kinds) => {
                 self.cluster().put_root_kinds(kinds.clone());
                 DONE

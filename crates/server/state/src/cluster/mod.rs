@@ -1,6 +1,7 @@
 //! The Region itself: its facts, version, time and history, its nodes, roots and domain keys.
 
 pub(crate) mod clock;
+mod disks;
 pub(crate) mod fault_rules;
 pub(crate) mod history;
 pub(crate) mod initialization;
@@ -24,6 +25,7 @@ use crate::invariants::Found;
 use crate::tables::{Declaration, Schema};
 
 pub use self::clock::{Clock, TimeCommand};
+pub use self::disks::Disks;
 pub use self::fault_rules::{FaultEffect, FaultRule, FaultRules};
 pub use self::history::{HistoryCause, HistoryStart};
 pub use self::initialization::Initialization;
@@ -71,6 +73,8 @@ pub struct Cluster {
     pub invitations: Arc<BTreeMap<InvitationId, Invitation>>,
     /// The kinds of root that a new node or a new root may have.
     pub root_kinds: Arc<RootKinds>,
+    /// What the disks of the members have held.
+    pub disks: Arc<Disks>,
     /// Registered roots.
     pub roots: Arc<BTreeMap<RootId, Root>>,
 }
@@ -113,6 +117,7 @@ pub(crate) const ROWS: &[Declaration] = &[
     key_replacements::KeyReplacementsRow::DECLARATION,
     recovery_key::RecoveryKeyRow::DECLARATION,
     root_kinds::RootKindsRow::DECLARATION,
+    disks::DisksRow::DECLARATION,
     fault_rules::FaultRulesRow::DECLARATION,
     rows::DomainKeysTable::DECLARATION,
     rows::InvitationsTable::DECLARATION,

@@ -33,7 +33,7 @@ impl Tx<'_, ClusterPart> {
                 format!("node {node} has {ROOTS_PER_NODE_MAX} roots, the most allowed"),
             ));
         }
-        self.put_root(Root { id: root.clone(), node });
+        self.add_root(Root { id: root.clone(), node });
         DONE
     }
 
@@ -171,5 +171,6 @@ impl Tx<'_, ClusterPart> {
     pub(crate) fn remove_root(&mut self, root: &Root) {
         self.batch.delete::<RootsTable>(&root.id);
         Arc::make_mut(&mut self.state.rows.roots).remove(&root.id);
+        self.forget_disk(root);
     }
 }

@@ -129,6 +129,11 @@ pub(super) fn root_kinds<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<
     vec![Effect::new("admitted kinds of root", or_all(before), or_all(after))]
 }
 
+pub(super) fn file_roots(state: &State) -> Vec<Effect<'_>> {
+    let before = if state.accepts_file_roots() { "accepted" } else { "reported" };
+    vec![Effect::new("roots in files", Some(before), Some("accepted"))]
+}
+
 pub(super) fn domain_key(state: &State) -> Vec<Effect<'_>> {
     let before = state.region.as_ref().map(|facts| facts.active_domain_key.to_string());
     vec![Effect::new("active domain key", before, Some("a new one"))]

@@ -286,7 +286,7 @@ impl Tx<'_, State> {
     /// Makes the new node's roots the only roots of the Region.
     fn replace_roots(&mut self, plan: &RestorePlan) -> Result<(), KmsError> {
         for id in &plan.roots {
-            self.cluster().put_root(Root { id: id.clone(), node: plan.node });
+            self.cluster().add_root(Root { id: id.clone(), node: plan.node });
         }
         let ids: Vec<DomainKeyId> = self.state.domain_keys.keys().copied().collect();
         for id in ids {

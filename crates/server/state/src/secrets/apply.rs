@@ -59,6 +59,7 @@ impl Tx<'_, SecretsPart> {
             exposed.push(key.public_key.clone());
             exposed.drain(..exposed.len().saturating_sub(EXPOSED_RECOVERY_KEYS_MAX));
         }
+        self.cluster().distrust_peer_roots();
         self.put_secret_replacement(SecretReplacement {
             number,
             history: self.state.history_id(),

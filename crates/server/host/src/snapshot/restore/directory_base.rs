@@ -27,6 +27,7 @@ pub async fn snapshot_newest_directory(args: &RestoreArgs, file: &Path) -> Resul
             ),
         ));
     }
+    let args = &args.with_default_root(false);
     let mut states: Vec<(PathBuf, State)> = Vec::new();
     for directory in args.tombstones.iter().map(|source| data_directory(source)) {
         let (path, region_id) = (directory.clone(), states.first().map(|it| it.1.region_id()));

@@ -11,10 +11,11 @@ use keyward_hsm::RootCopy;
 use keyward_model::{DomainKeyId, RegionVersion, Timestamp};
 use keyward_node::config::Config;
 use keyward_node::node_key::SealedKey;
-use keyward_node::setup;
 use keyward_node::setup::file_rollback::FileRollback;
+use keyward_node::{setup, splits_file, unlock};
 use keyward_raft::{RocksStore, initialize_restored};
 use keyward_snapshot::{RowControl, SnapshotError};
+use keyward_splits::Splits;
 use keyward_state::{Batch, Change, RestorePlan, State, Store, Table, restore};
 use keyward_terminal::{Failure, pem};
 use keyward_trail::{Trail, TrailConfig};
@@ -42,8 +43,14 @@ pub async fn install(
     let config =
         &crate::cluster::config_file::configure(&args.node, region, timers, &mut rollback)?;
     let draft = rollback.begin_restore(config)?;
-    rollback.will_create_root(&config.root);
+    rollback.will_create_root(config);
+    // A node that has waited here for a founding may hold pads.
+    unlock::step(config, Splits::erase_all).await?;
     let offline_hsm = offline_hsm.with_own_root(config, &args.roots).await?;
+    if let Some(key) = plan.result.recovery_key.clone().filter(|_| plan.is_locked()) {
+        unlock::step(config, move |splits| splits.seal_for_recovery(&key.public_key)).await?;
+    }
+    splits_file::close(config);
     let copies = copies_for_own_roots(&offline_hsm, &plan.result).await?;
     let changes = RestorePlan { roots: offline_hsm.own.clone(), copies, ..plan.changes.clone() };
     fill_stores(args, plan, &offline_hsm, changes, &draft).await?;

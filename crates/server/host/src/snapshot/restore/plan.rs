@@ -168,7 +168,17 @@ impl Plan {
                 has_unlisted_root,
             })
         };
-        Ok((RealEnv.blocking(work_out).await?, offline_hsm))
+        let plan = RealEnv.blocking(work_out).await?;
+        if plan.is_locked() && plan.result.recovery_key.is_none() {
+            return Err(Failure::new("the restored Region has no recovery key, so nothing could unlock a root of the kind peers")
+                .next("name another kind in [root], or pass --root file"));
+        }
+        Ok((plan, offline_hsm))
+    }
+
+    /// Returns whether the restored node needs the recovery key to start.
+    pub fn is_locked(&self) -> bool {
+        matches!(self.config.root, RootSpec::Peers(_))
     }
 
     /// Returns what the operator must know if the backup's Region version is too old to be served.

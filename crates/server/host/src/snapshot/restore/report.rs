@@ -280,6 +280,12 @@ impl Report<'_> {
                  the node runs, seal it with `keyward cluster upgrade finalize`."
             );
         }
+        if self.plan.is_locked() {
+            outln!(
+                "\nUntil a second node has joined, this one is locked after each start. Unlock it from the machine \
+                 with the recovery key: keyward root unlock {address} --recovery-key FILE"
+            );
+        }
         if self.args.has_kit {
             return outln!(
                 "\nThe Region is restored, with node {node} as its only member. Run `keyward setup kits` for \

@@ -1,0 +1,113 @@
+"""A copy of one disk opens nothing (docs/operate/roots.md), by any command or port."""
+
+import concurrent.futures
+import shutil
+
+import pytest
+from node_keys import clear_keys
+from peers_support import RECOVERY_KEY, copy_disk, events, member, new_ciphertext, until_locked, until_ready
+from setup_support import HOSTS, open_fleet
+from support import wait_until
+
+FIRST, SECOND, THIRD = HOSTS
+
+
+@pytest.fixture
+def fleet(binary, tmp_path):
+    with open_fleet(binary, tmp_path) as fleet:
+        fleet.found(HOSTS, "")
+        new_ciphertext(fleet)
+        fleet.operator("snapshot save snapshot")
+        yield fleet
+
+
+def move(config, host, elsewhere):
+    """The thief's machine has another address."""
+    config.write_text(config.read_text().replace(f'"{host}:', f'"{elsewhere}:'))
+
+
+def attempts(fleet, config, number):
+    """Returns the commands that open keys with a node's disk. Each has an address of its own."""
+    data, new = config.parent / "data", f"127.0.1.{number}:{fleet.port}"
+    target = f"--config new-{number}/keyward.toml --data new-{number}/data --address {new} --listen {new}"
+    restore = f"backup restore {target} --root file --allow-running-region --operator-out new-{number}"
+    return [
+        f"{restore} --from {data} --roots-of {data}/roots.toml",
+        f"{restore} --from {fleet.store} --roots-of {config}",
+        f"backup rehearse --from {fleet.store} --config {config}",
+        f"snapshot verify snapshot --config {config}",
+        f"cluster recover-operator --config {config} --out stolen-{number}",
+    ]
+
+
+def test_no_single_disk_opens_a_key(fleet):
+    configs = {}
+    for number, host in enumerate(HOSTS):
+        fleet.stop(host)
+        configs[host] = copy_disk(fleet, host, f"copy-{number}")
+        move(configs[host], host, f"127.0.2.{number + 1}")
+        fleet.start(host)
+        fleet.until_whole(3)
+        assert not clear_keys(fleet.directory / f"copy-{number}")
+
+    def try_all(number):
+        return [fleet.run(line, None) for line in attempts(fleet, configs[HOSTS[number]], number + 1)]
+
+    with concurrent.futures.ThreadPoolExecutor() as pool:
+        for result in [it for results in pool.map(try_all, range(3)) for it in results]:
+            assert result.returncode == 1 and "no root could be opened" in result.stderr + result.stdout, result.args
+
+    # The same commands work with the recovery key, so they have failed for the lack of one.
+    fleet(f"{attempts(fleet, configs[FIRST], 9)[1]} --merge {configs[FIRST].parent}/data {RECOVERY_KEY} --dry-run")
+
+    # The front has the store, and the job's credentials.
+    assert len(clear_keys(fleet.directory / "front")) == 1
+    secret = max((fleet.region / "recovery.key").read_text().split(), key=len)
+    files = [it for name in [*HOSTS, "front", "store"] for it in (fleet.directory / name).rglob("*") if it.is_file()]
+    assert len(files) > 30 and not [it for it in files if it.name.endswith((".key", ".pub")) and secret in it.read_text()]
+
+
+def test_a_current_disk_gets_no_pad_at_another_address_nor_an_old_one_at_its_own(fleet):
+    fleet.stop(THIRD)
+    old, current = copy_disk(fleet, THIRD, "old"), copy_disk(fleet, THIRD, "current")
+    move(current, THIRD, "127.0.2.3")
+    assert "nobody has unlocked" in fleet.fails(f"snapshot verify snapshot --config {current}")
+    fleet.start(THIRD)
+    fleet.until_whole(3)
+
+    # Beside one current disk, and beside the whole Region.
+    fleet.stop(*HOSTS)
+    fleet.start(FIRST)
+    assert "nobody has unlocked" in fleet.fails(f"snapshot verify snapshot --config {old}")
+    fleet.start(SECOND)
+    until_ready(fleet, FIRST, SECOND)
+    fleet.spawn(THIRD, "server", "--config", old)
+    until_locked(fleet, THIRD)
+    assert "is locked, and waits for" in fleet.run("cluster status", **fleet.variables()).stdout
+    assert "to unlock it" in fleet.readiness(THIRD)
+
+
+def test_the_disk_of_a_removed_node_opens_nothing_and_a_release_keeps_it_from_passing_as_lost(fleet):
+    def until_down(host):
+        nodes = wait_until(lambda: (it := fleet.operator("cluster status")["Nodes"]) and any(n["Leader"] for n in it))
+        wait_until(lambda: nodes and not member(fleet, host)["Up"])
+
+    node = member(fleet, THIRD)["Node"]
+    remove = f"cluster remove {node} --lost"
+    assert "it runs" in fleet.run(remove, 1, **fleet.variables()).stderr
+    fleet.stop(THIRD)
+    until_down(THIRD)
+
+    # A thief who answers at its address gets the root, and leaves a trace.
+    fleet(f"snapshot verify snapshot --config {copy_disk(fleet, THIRD, 'early')}")
+    wait_until(lambda: THIRD in events(fleet, "ReleaseRootPad", [FIRST, SECOND]))
+    assert "has unlocked it" in fleet.run(remove, 1, **fleet.variables()).stderr
+
+    fleet.start(THIRD)
+    fleet.until_whole(3)
+    fleet.stop(THIRD)
+    until_down(THIRD)
+    fleet.operator(remove)
+    stolen = copy_disk(fleet, THIRD, "late")
+    shutil.rmtree(fleet.directory / THIRD)
+    assert "nobody has unlocked" in fleet.fails(f"snapshot verify snapshot --config {stolen}")
