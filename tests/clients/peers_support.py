@@ -25,6 +25,10 @@ def member(fleet: Fleet, host: str) -> Any:
     return node
 
 
+def refusal(fleet: Fleet, line: str) -> str:
+    return fleet.run(line, 3, **fleet.variables()).stderr
+
+
 def app_variables(fleet: Fleet) -> dict[str, str]:
     if not (fleet.directory / "app.key").exists():
         fleet.operator(f"principal create {APP} --kind administrator --kind user --out app")

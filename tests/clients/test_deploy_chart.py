@@ -73,6 +73,9 @@ class Release:
         files = {"CA": "ca.pem", "OPERATOR_CERT": "certificate.pem", "OPERATOR_KEY": "operator.key"}
         self.variables |= {f"KEYWARD_{name}": file for name, file in files.items()}
 
+    def unlock(self):
+        self.keyward("root", "unlock", "localhost:7100", "--recovery-key=recovery.key")
+
     def upgrade(self, values):
         self.namespace.helm("upgrade", "keyward", CHART, "--reuse-values", "--set", values)
 
@@ -314,7 +317,7 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     kubelet.stop(*NODES)
     release.start(*NODES)
     release.wait(*NODES)
-    assert kubelet.claim("data-keyward-0/root.key").stat().st_mode & 0o777 == 0o660
+    assert kubelet.claim("data-keyward-0/data/splits").stat().st_mode & 0o777 == 0o660
     assert_served(*NODES)
 
     # A lost volume: the bootstrap secret admits nobody.
@@ -358,6 +361,7 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     assert not list(kubelet.claim("data-keyward-0").rglob("operator*.key"))
     release.upgrade("restore.keySecret=")
     release.start(*NODES)
+    release.unlock()
     release.wait(NODES[0])
     (release.directory / "certificate.pem").unlink()
     release.claim()
@@ -436,6 +440,7 @@ def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(rel
         assert release.paste("Restore", ("merge=keyward-0", f"merge={sources}")) == 0, release.failure
         assert claims() == volumes and contents().items() > data.items() and not namespace.secret("recovery")
         release.start(*NODES)
+        release.unlock()
         release.wait(NODES[0])
         (files / "certificate.pem").unlink()
         release.claim()

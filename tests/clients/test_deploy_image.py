@@ -184,7 +184,7 @@ def test_a_module_that_is_added_to_the_image_opens_the_root(bundle, volume, tmp_
     (volume / "etc/keyward.toml").write_text(add_token(own / "rootfs", volume))
     run("chown", "-R", f"{USER}:{USER}", volume)
     files, variables = "/var/lib/keyward/etc", ["KEYWARD_HSM_ALLOW_UNLOCKED=true"]
-    init = f"cluster init --config {files}/keyward.toml"
+    init = f"cluster init --operator-out {files} --config {files}/keyward.toml"
     with Container(own, tmp_path, volume, arguments=init.split(), variables=variables) as container:
         assert container.process.wait(TIMEOUT_SECONDS) == 0, container.log.read_text()
     caller = f"--endpoint 127.0.0.1:7100 --ca {files}/ca.pem --cert {files}/operator.pem --key {files}/operator.key"
@@ -203,7 +203,7 @@ def test_it_says_what_it_needs_and_refuses_a_production_volume(bundle, volume, t
 
     status, printed = ends(None)
     assert status == 1 and "mount a volume or a tmpfs" in printed
-    init = ["cluster", "init", "--root=file", "--address", "127.0.0.1:7100", "--config", "/var/lib/keyward/etc/keyward.toml"]
+    init = ["cluster", "init", "--root=file", "--operator-out=/var/lib/keyward/etc", "--address", "127.0.0.1:7100", "--config", "/var/lib/keyward/etc/keyward.toml"]
     init += ["--data", "/var/lib/keyward/data"]
     status, printed = ends(volume, arguments=init, variables=["KEYWARD_HSM_ALLOW_UNLOCKED=true"])
     assert status == 0, printed

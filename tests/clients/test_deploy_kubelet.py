@@ -162,6 +162,7 @@ def test_a_volume_a_majority_and_all_volumes_are_lost(operator):
         operator.use_new_key()
         lose(*lost)
         operator.paste("Restore", ("merge=keyward-0", f"merge={merge}"))
+        eventually(lambda: operator.keyward("root unlock localhost:7100 --recovery-key recovery.key"))
         eventually(operator.claim)
         for pod in NODES[1:]:
             (operator.directory / pod).write_text(operator.keyward("cluster invite")["Token"])

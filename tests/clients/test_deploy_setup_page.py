@@ -1,4 +1,4 @@
-"""Runs the commands of docs/operate/setup.md and emergencies.md unchanged, on four machines with their names.
+"""Runs the commands of docs/operate/setup.md and emergencies.md unchanged, on five machines with their names.
 
 The machines are systemd-nspawn containers, on a bridge in a network namespace of its own. That needs root.
 """
@@ -23,13 +23,16 @@ pytestmark = pytest.mark.integration
 
 PAGE = ROOT / "docs/operate/setup.md"
 REPAIRS = ROOT / "docs/operate/emergencies.md"
-FIRST = "kms.example.com"
+OPERATOR, FRONT = "operator.example.com", "kms.example.com"
 NODES = [f"kms-{number}.example.com" for number in (1, 2, 3)]
-ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate([FIRST, *NODES], 10)}
+ADDRESSES = {name: f"10.0.0.{number}" for number, name in enumerate([FRONT, *NODES], 10)}
+ADDRESSES = {OPERATOR: "10.0.0.20"} | ADDRESSES
 HOSTS = "127.0.0.1 localhost\n" + "".join(f"{address} {name}\n" for name, address in ADDRESSES.items())
 # The machines reach no mirror, so they already have what the page installs from Debian.
 PACKAGES = f"{containers.DEBIAN_PACKAGES},apt,haproxy,prometheus,openssh-server,openssh-client"
 DEGRADED = 5
+VERIFY = f"rm -rf eu-west-1; scp -r {FRONT}:/var/backups/keyward/eu-west-1 .; keyward backup verify --from eu-west-1"
+JOB_FILES = {"ca": "ca.pem", "cert": "backup.pem", "key": "backup.key"}
 NEXT_STEP = "--- next step ---"
 # Calls until its input ends, and repeats no call. It prints a line after the first round, and the count at the end.
 CALLER = """
@@ -80,7 +83,7 @@ class Site:
         run("ip", "-n", self.namespace, *command.split())
 
     def boot(self, name):
-        """Adds a new machine, which the first one reaches with ssh."""
+        """Adds a new machine, which the operator's reaches with ssh."""
         directory = self.directory / unique_name()
         directory.mkdir()
         stack = self.stacks[name] = self.stack.enter_context(contextlib.ExitStack())
@@ -96,13 +99,14 @@ class Site:
         ]:
             run("nsenter", "--target", machine.init, "--net", "ip", *command.split())
         (machine.root / "etc/hosts").write_text(HOSTS)
-        if name == FIRST:
+        if name != FRONT:
+            machine.run("systemctl disable --now haproxy prometheus")
+        if name == OPERATOR:
             machine.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cp /mnt/keyward_*.deb .")
             (machine.root / "root/.ssh/config").write_text("StrictHostKeyChecking accept-new\n")
         else:
-            machine.run("systemctl disable --now haproxy prometheus")
             shutil.copy(
-                self.machines[FIRST].root / "root/.ssh/id_ed25519.pub", machine.root / "root/.ssh/authorized_keys"
+                self.machines[OPERATOR].root / "root/.ssh/id_ed25519.pub", machine.root / "root/.ssh/authorized_keys"
             )
 
     def replace(self, *names):
@@ -111,6 +115,7 @@ class Site:
             self.stacks[name].close()
         for name in names:
             self.boot(name)
+            self.machines[OPERATOR].run(f"ssh-keygen -R {name}")
 
     def client(self, *command):
         """Returns a command that runs a program of this machine in the network, with the page's names."""
@@ -123,27 +128,27 @@ class Site:
         return subprocess.run(command, check=False, capture_output=True, text=True).stdout
 
     def prometheus(self, path):
-        return json.loads(wait_until(lambda: self.get(f"http://{FIRST}:9090/api/v1/{path}")))["data"]
+        return json.loads(wait_until(lambda: self.get(f"http://{FRONT}:9090/api/v1/{path}")))["data"]
 
     def operator(self, script):
-        return self.machines[FIRST].run(f". region/env\n{script}")
+        return self.machines[OPERATOR].run(f". region/env\n{script}")
 
     def status(self):
         """Returns the exit status of a check of the Region, through the shared name."""
-        return self.machines[FIRST].shell(". region/env; keyward cluster status --check --voters 3").returncode
+        return self.machines[OPERATOR].shell(". region/env; keyward cluster status --check --voters 3").returncode
 
     def wait_for_balancer(self):
         """Waits until the Region is healthy, and HAProxy's last report of each node is that it is up."""
 
         def balanced():
-            log = self.machines[FIRST].run("journalctl --unit haproxy --output cat")
+            log = self.machines[FRONT].run("journalctl --unit haproxy --output cat")
             return "DOWN" not in dict(re.findall(r"Server keyward-aws/(\S+) is (UP|DOWN)", log)).values()
 
         wait_until(lambda: self.status() == 0 and balanced())
 
     def paste(self, title):
         """Runs a section of the repairs in an ordinary shell, which goes on after an error."""
-        return self.machines[FIRST].shell(f"set +eu +o pipefail\n{commands(REPAIRS)[title]}")
+        return self.machines[OPERATOR].shell(f"set +eu +o pipefail\n{commands(REPAIRS)[title]}")
 
     def repair(self, title):
         result = self.paste(title)
@@ -154,8 +159,12 @@ class Site:
         nodes = json.loads(self.operator("keyward cluster status --output json"))["Nodes"]
         return [node["Node"] for node in nodes]
 
-    def private_keys_on_first_node(self):
-        return self.machines[NODES[0]].run("find /root /etc -name recovery.key -o -name operator.key")
+    def front(self, script):
+        return self.machines[FRONT].run(script)
+
+    def private_keys_in_the_region(self):
+        find = "find /root /etc /var /tmp -name recovery.key -o -name operator.key"
+        return "".join(self.machines[name].run(find) for name in [FRONT, *NODES])
 
 
 class ControlGroups:
@@ -209,7 +218,7 @@ def steps():
 @pytest.fixture(scope="module")
 def printed(site):
     """Runs all steps in one shell, which ends at the first error. Returns the output of each step."""
-    output = site.machines[FIRST].run(f"echo '{NEXT_STEP}'\n".join(steps().values()))
+    output = site.machines[OPERATOR].run(f"echo '{NEXT_STEP}'\n".join(steps().values()))
     return dict(zip(steps(), output.split(NEXT_STEP), strict=True))
 
 
@@ -225,7 +234,7 @@ def application(site, printed):
         "AWS_EC2_METADATA_DISABLED": "true",
         "AWS_ACCESS_KEY_ID": access_key["AccessKeyId"],
         "AWS_SECRET_ACCESS_KEY": access_key["SecretAccessKey"],
-        "AWS_CA_BUNDLE": str(site.machines[FIRST].root / "root/region/ca.pem"),
+        "AWS_CA_BUNDLE": str(site.machines[OPERATOR].root / "root/region/ca.pem"),
         **dict(re.findall(r"`(AWS_\w+)=(\S+)`", PAGE.read_text())),
     }
 
@@ -255,9 +264,10 @@ def decrypts(aws, tmp_path):
 @pytest.fixture
 def backups(site, printed):
     """Pauses the backup job, and returns a function that lists the files of the store."""
-    site.operator("systemctl stop keyward-backup-follow keyward-backup")
-    yield lambda: site.operator("find /var/backups/keyward -type f | sort")
-    site.operator("systemctl start keyward-backup-follow; until keyward backup status; do sleep 1; done")
+    site.front("systemctl stop keyward-backup-follow keyward-backup")
+    yield lambda: site.front("find /var/backups/keyward -type f | sort")
+    site.front("systemctl start keyward-backup-follow")
+    site.operator("until keyward backup status; do sleep 1; done")
 
 
 def findings(diagnosis):
@@ -278,13 +288,14 @@ def test_the_nodes_start_at_boot_and_have_no_private_keys_of_others(site, printe
     for name in NODES:
         node = site.machines[name]
         assert node.run("systemctl is-enabled keyward") == "enabled"
-        assert node.run("cd /etc/keyward; echo *.key") == "node.key root.key"
+        assert node.run("cd /etc/keyward; echo *.key") == "node.key"
+    assert site.private_keys_in_the_region() == ""
 
 
 def test_the_backup_is_continuous_whole_and_opens_with_the_recovery_key(site, printed):
-    assert site.operator("systemctl is-active keyward-backup-follow") == "active"
+    assert site.front("systemctl is-active keyward-backup-follow") == "active"
     assert re.search(r"^RuleEnabled +true", site.operator("keyward backup status"), re.MULTILINE)
-    verified = site.operator("keyward backup verify --from /var/backups/keyward/eu-west-1")
+    verified = site.operator(VERIFY)
     assert re.findall(r"^node-(\d) +\d +intact", verified, re.MULTILINE) == ["1", "2", "3"]
     assert re.search(r"^Passed +true", printed[5], re.MULTILINE)
 
@@ -300,7 +311,7 @@ def test_the_page_can_be_pasted_again_and_restarts_nothing(site, printed):
 
     before = site.members(), processes()
     for _ in range(2):
-        output = site.machines[FIRST].run("".join(steps()[number] for number in [1, 2, 3, 4, 5]))
+        output = site.machines[OPERATOR].run("".join(steps()[number] for number in [1, 2, 3, 4, 5]))
         assert (site.members(), processes()) == before
     assert output.count("is up to date") == 4
 
@@ -321,7 +332,7 @@ def test_prometheus_has_three_targets_and_no_false_alert(site, printed):
 
     def has_only_true_alerts():
         # The machines are on this host's disk, which may really be low. Reserved blocks are no part of its size.
-        disk = shutil.disk_usage(site.machines[FIRST].root)
+        disk = shutil.disk_usage(site.machines[OPERATOR].root)
         alerts = {alert["labels"]["alertname"] for alert in site.prometheus("alerts")["alerts"]}
         print("alerts:", alerts)
         return alerts == ({"KeywardDiskLow"} if disk.free < (disk.used + disk.free) / 10 else set())
@@ -350,9 +361,8 @@ def test_no_call_fails_while_the_nodes_restart_one_by_one(site, application):
 
 def test_a_rehearsal_runs_on_a_node_under_its_unit(site, decrypts):
     node = site.machines[NODES[0]]
-    site.operator(
-        f"systemctl start keyward-backup; scp -r /var/backups/keyward/eu-west-1 {NODES[0]}:/var/backups/store"
-    )
+    site.front("systemctl start keyward-backup")
+    site.operator(f"scp -3 -r {FRONT}:/var/backups/keyward/eu-west-1 {NODES[0]}:/var/backups/store")
     node.run("chown -R keyward /var/backups/store")
     node.run("echo KEYWARD_BACKUP_STORE=/var/backups/store >/etc/keyward-rehearsal.env")
     log = "journalctl --sync; journalctl --unit keyward-rehearsal --output cat"
@@ -367,13 +377,15 @@ def test_a_lost_operator_key_is_replaced_twice(site, decrypts):
     for _ in range(2):
         site.operator("rm $KEYWARD_OPERATOR_KEY")
         site.repair("No operator has a valid certificate")
-        assert site.private_keys_on_first_node() == ""
+        assert site.private_keys_in_the_region() == ""
     assert decrypts()
 
 
 def test_a_backup_by_root_leaves_the_store_to_the_job(site, decrypts):
-    site.operator("keyward backup run --to /var/backups/keyward/eu-west-1; systemctl start keyward-backup")
-    assert site.operator("find /var/backups/keyward/eu-west-1 ! -user keyward-backup") == ""
+    files = " ".join(f"--{it} /var/lib/keyward-backup/{file}" for it, file in JOB_FILES.items())
+    run_job = f"keyward backup run --to /var/backups/keyward/eu-west-1 --endpoint {FRONT}:7100 {files}"
+    site.front(f"{run_job}; systemctl start keyward-backup")
+    assert site.front("find /var/backups/keyward/eu-west-1 ! -user keyward-backup") == ""
 
 
 def test_a_lost_node_is_replaced(site, decrypts):
@@ -388,8 +400,8 @@ def test_a_lost_node_is_replaced(site, decrypts):
     assert site.members() == members
     site.repair("One node is lost")
     assert decrypts()
-    site.operator("keyward backup verify --from /var/backups/keyward/eu-west-1")
-    assert ("warning", "recovery-key") in findings(site.operator("keyward diagnose"))
+    site.operator(VERIFY)
+    assert findings(site.operator("keyward diagnose")) == [("warning", "operators")]
 
 
 def test_the_backup_and_the_recovery_key_replace_all_nodes(site, aws, tmp_path):
@@ -400,8 +412,8 @@ def test_the_backup_and_the_recovery_key_replace_all_nodes(site, aws, tmp_path):
         site.replace(*NODES)
         site.repair("All nodes are lost")
         assert all(decrypts() for decrypts in checks)
-        site.operator("keyward diagnose; keyward backup verify --from /var/backups/keyward/eu-west-1")
-        assert site.private_keys_on_first_node() == ""
+        site.operator(f"keyward diagnose; {VERIFY}")
+        assert site.private_keys_in_the_region() == ""
 
 
 @pytest.mark.parametrize("title", ["All nodes are lost", "One node is lost"])
@@ -410,7 +422,7 @@ def test_a_repair_that_is_pasted_again_leaves_the_working_region_alone(site, dec
     result = site.paste(title)
     assert result.returncode != 0, result.stdout + result.stderr
     assert (site.members(), backups()) == before
-    assert site.private_keys_on_first_node() == ""
+    assert site.private_keys_in_the_region() == ""
     site.wait_for_balancer()
     assert decrypts()
 
@@ -423,23 +435,19 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
     site.operator("mv right.key region/recovery.key")
     assert result.returncode != 0, result.stdout + result.stderr
     assert backups() == before
-    assert site.private_keys_on_first_node() == ""
+    assert site.private_keys_in_the_region() == ""
     for name in NODES:
         site.machines[name].run("test ! -e /var/lib/keyward/state")
 
-    site.operator("systemctl start keyward-backup-follow")
+    site.front("systemctl start keyward-backup-follow")
     site.repair("All nodes are lost")
     assert decrypts()
 
 
 def test_a_lost_front_is_replaced(site, aws, tmp_path):
-    front = site.machines[FIRST]
-    site.operator("systemctl stop keyward-backup-follow")
-    kept = ["root/region", "root/.ssh", "var/backups/keyward"]
-    run("tar", "-cf", tmp_path / "kept.tar", "-C", front.root, *kept)
-    bundle = front.root
-    site.replace(FIRST)
-    run("tar", "-xf", tmp_path / "kept.tar", "-C", site.machines[FIRST].root)
-    bundle.symlink_to(site.machines[FIRST].root)
+    site.front("systemctl stop keyward-backup-follow")
+    run("tar", "-cf", tmp_path / "kept.tar", "-C", site.machines[FRONT].root, "var/backups/keyward")
+    site.replace(FRONT)
+    run("tar", "-xf", tmp_path / "kept.tar", "-C", site.machines[FRONT].root)
     site.repair("The front is lost")
     assert encrypt_with_new_key(aws, tmp_path / "blob")()

@@ -172,6 +172,7 @@ def test_a_production_directory_is_refused(dev):
         "cluster",
         "init",
         "--root=file",
+        f"--operator-out={config.parent}",
         "--config",
         config,
         "--address",

@@ -47,7 +47,7 @@ def start(site, name):
 
 def found(site, name, region):
     """Returns the operator of a new Region, whose `admin` manages and uses keys."""
-    site.nobody(f"cluster init --root file --region {region} {site.machine(name)}")
+    site.nobody(f"cluster init --root file --region {region} {site.first_machine(name)}")
     operator = start(site, name)
     operator(f"principal create {IAM}:user/{name} --kind administrator --kind user --out {name}-admin")
     operator.admin = operator.person(f"{name}-admin")
@@ -67,7 +67,7 @@ def back_up(operator):
 
 def restore(site, name, machine=None):
     site.nobody(
-        f"snapshot restore old.snapshot --recovery-key old.key --allow-running-region {machine or site.machine(name)}"
+        f"snapshot restore old.snapshot --recovery-key old.key --allow-running-region {machine or site.first_machine(name)}"
     )
     operator = start(site, name)
     operator.admin = operator.person("eu-admin")
@@ -271,7 +271,7 @@ def test_the_old_secrets_forge_nothing_and_the_rest_is_listed(site):
 
     # That snapshot was taken while the replacement was open, and has its secrets.
     eu.stop()
-    site.nobody(f"snapshot restore new.snapshot --recovery-key new.key {site.machine('restored')}")
+    site.nobody(f"snapshot restore new.snapshot --recovery-key new.key {site.first_machine('restored')}")
     restored = start(site, "restored")
     restored.fails("secrets replace --yes", status=FAILED)
     assert status(restored)["Number"] == 2

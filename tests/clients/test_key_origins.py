@@ -129,7 +129,7 @@ def test_a_restore(world, binary):
     assert "recoveryKeyFingerprint" in dev.run("audit query --event ExportToRecoveryKey --output json").stdout
     with reserve_ports() as ports:
         site = Site(binary, data, ports.getsockname()[1] + 1)
-        options = f"--allow-running-region --recovery-key recovery.key {site.machine('restored')}"
+        options = f"--allow-running-region --recovery-key recovery.key {site.first_machine('restored')}"
         site.nobody(f"snapshot restore all.snapshot {options}")
         config = data / "restored/keyward.toml"
         section = re.compile(r"^\[key_stores\]\n(?:[^\[\n].*\n|\n)*", re.MULTILINE)

@@ -354,7 +354,7 @@ def test_a_restore_disconnects_and_destroys_only_keys_that_are_known_to_be_delet
     with reserve_ports() as ports:
         site = Site(binary, dev.regions.data, ports.getsockname()[1] + 1)
         assert site.nobody("snapshot verify early.snapshot --recovery-key recovery.key")["KeysThatNeedTheirStore"] == 4
-        options = f"--recovery-key recovery.key --tombstones late.snapshot {site.machine('restored')}"
+        options = f"--recovery-key recovery.key --tombstones late.snapshot {site.first_machine('restored')}"
         plan = site.nobody(f"snapshot restore without-store.snapshot --allow-running-region --dry-run {options}")
         assert store in plan["KeyStoresDisconnected"] and (len(plan["KeysMerged"]), plan["KeysLost"]) == (4, [])
         restored = site.nobody(f"snapshot restore early.snapshot --allow-running-region {options}")

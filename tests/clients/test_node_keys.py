@@ -61,7 +61,7 @@ def test_a_thief_with_the_disk_of_a_node_gets_no_key(site, root):
 
     # The thief runs the disk on another machine, with a root of their own.
     thief, spare = site.machine(), site.machine()
-    spare("cluster init")
+    spare("cluster init --operator-out .")
     shutil.copy(spare.directory / "root.key", thief.directory)
     shutil.copytree(victim.directory, thief.directory, dirs_exist_ok=True, ignore=lambda *_: ["keyward.toml", "log"])
     shutil.copytree(victim.directory / "data/log", thief.directory / "data/log")

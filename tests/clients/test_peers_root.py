@@ -7,6 +7,7 @@ import time
 import boto3
 import pytest
 from kmip.pie.client import ProxyKmipClient, enums
+from node_keys import clear_keys
 from peers_support import (
     APP,
     RECOVERY_KEY,
@@ -16,6 +17,7 @@ from peers_support import (
     events,
     member,
     new_ciphertext,
+    refusal,
     until_locked,
     until_ready,
 )
@@ -97,8 +99,7 @@ def test_a_founding_survives_crashes(fleet):
 def test_a_new_recovery_key_replaces_the_roots_and_unlocks_a_lone_survivor(fleet):
     fleet.found(HOSTS, "")
     decrypts, before = new_ciphertext(fleet), roots(fleet)
-    fingerprint = fleet.operator("recovery-key show")["Fingerprint"]
-    assert "only the recovery key" in fleet.run(f"recovery-key remove {fingerprint}", 1, **fleet.variables()).stderr
+    assert "only the recovery key" in refusal(fleet, "recovery-key remove")
     fleet.operator("recovery-key create new.key")
     fleet.operator("recovery-key set new.key.pub")
     wait_until(lambda: not roots(fleet) & before)
@@ -115,7 +116,7 @@ def test_a_new_recovery_key_replaces_the_roots_and_unlocks_a_lone_survivor(fleet
         until_ready(fleet, SECOND)
         assert decrypts()
         wait_until(lambda: "no other node can unlock it" in fleet.run("diagnose", None, **fleet.variables()).stdout)
-        assert "add nodes first" in fleet.run("secrets replace", 1, **fleet.variables()).stderr
+        assert "add nodes first" in refusal(fleet, "secrets replace --yes")
         fleet.stop(SECOND)
     assert "UnlockWithRecoveryKey" in events(fleet, "UnlockWithRecoveryKey", [SECOND])
 
@@ -130,6 +131,7 @@ def test_all_machines_are_lost_twice(fleet):
         fleet(fleet.installation(FIRST))
         restore = f"backup restore --from {fleet.store} {RECOVERY_KEY} --config {fleet.config(FIRST)} --refuse-losses"
         assert "keyward root unlock" in fleet.run(restore).stdout
+        assert not clear_keys(fleet.directory / FIRST)
         fleet.start(FIRST)
         fleet(f"root unlock {address(fleet, FIRST)} {RECOVERY_KEY}")
         fleet("setup kits region")
@@ -145,7 +147,7 @@ def test_all_machines_are_lost_twice(fleet):
 def test_replacing_the_secrets_replaces_the_roots_first(fleet):
     fleet.found(HOSTS, "")
     decrypts, before = new_ciphertext(fleet), roots(fleet)
-    fleet.run("secrets replace", None, **fleet.variables())
+    fleet.run("secrets replace --yes", None, **fleet.variables())
     wait_until(lambda: '"DomainKey"' not in fleet.run("secrets status --output json", None, **fleet.variables()).stdout)
     assert not roots(fleet) & before
     wait_until(lambda: "NodeCertificate" not in fleet.run("secrets status", None, **fleet.variables()).stdout)
@@ -164,7 +166,7 @@ def test_replacing_lost_nodes_touches_no_client(fleet, replacements):
     session = boto3.Session(access["AccessKeyId"], access["SecretAccessKey"], region_name=REGION)
     kms = {it: session.client("kms", endpoint_url=f"https://{it}:{fleet.port + 1}", verify=str(ca)) for it in HOSTS}
     blob = kms[FIRST].encrypt(KeyId=key, Plaintext=b"kept")["CiphertextBlob"]
-    fleet.operator(f"kmip certificate replace {' '.join(f'--name {it}' for it in HOSTS)}")
+    fleet.operator(f"kmip certificate replace --names {','.join(HOSTS)} --ca-out kmip-ca.pem")
     fleet(f"kmip client add storage --key-id {key} --out kmip", **app)
     files = [str(fleet.directory / "kmip" / it) for it in ["client.pem", "client.key", "ca.pem"]]
 
@@ -180,7 +182,7 @@ def test_replacing_lost_nodes_touches_no_client(fleet, replacements):
     credentials = {"KEYWARD_CERT": "tang.pem", "KEYWARD_KEY": "tang.key", "KEYWARD_CA": "first-ca.pem"}
     of_tang = {name: str(fleet.directory / file) for name, file in credentials.items()}
     of_tang["KEYWARD_ENDPOINTS"] = app["KEYWARD_ENDPOINTS"]
-    thumbprint = fleet("tang create db-1", **app)["Thumbprint"]
+    thumbprint = fleet("tang add db-1", **app)["Thumbprint"]
     with tang_server(fleet.binary, fleet.directory, of_tang) as tang:
         volume = Volume(fleet.directory, f"http://{tang.address}/db-1", thumbprint)
         for host in itertools.islice(itertools.cycle(HOSTS), replacements):
@@ -204,8 +206,7 @@ def test_a_node_that_has_moved_is_unlocked_only_where_an_operator_says(fleet):
     fleet.config(THIRD).write_text(fleet.config(THIRD).read_text().replace(f'"{THIRD}:', f'"{moved}:'))
     fleet.spawn(moved, "server", "--config", fleet.config(THIRD))
     until_locked(fleet, moved)
-    wrong = fleet.run(f"root unlock {address(fleet, FIRST)} --node {node}", 1, **fleet.variables())
-    assert "no member could unlock" in wrong.stderr
+    assert "no member could unlock" in refusal(fleet, f"root unlock {address(fleet, FIRST)} --node {node}")
     assert "to unlock it" in fleet.readiness(moved)
     fleet.operator(f"root unlock {address(fleet, moved)} --node {node}")
     fleet.until_whole(3)
@@ -231,7 +232,8 @@ def test_commands_on_a_node_get_its_root_without_the_recovery_key(fleet):
     assert fleet(f"backup rehearse --from {fleet.store} {config}")["Passed"]
     wait_until(lambda: "LendRoot" in events(fleet, "LendRoot", [FIRST]))
     fleet.stop(FIRST)
-    fleet(f"cluster recover-operator {config} --out again")
+    fleet("cluster prepare again")
+    fleet(f"cluster recover-operator {config} --public-key again/operator.pub --out again")
     fleet.start(FIRST)
     again = {"KEYWARD_OPERATOR_CERT": "again/operator.pem", "KEYWARD_OPERATOR_KEY": "again/operator.key"}
     wait_until(lambda: fleet.run("cluster status", None, **fleet.variables() | again).returncode == 0)
@@ -241,7 +243,7 @@ def test_the_last_holder_is_not_removed(fleet):
     fleet.found(HOSTS[:2], "")
     [follower] = [it["Node"] for it in status(fleet) if not it["Leader"]]
     for command in ["remove", "retire"]:
-        assert "can unlock node" in fleet.run(f"cluster {command} {follower}", 1, **fleet.variables()).stderr
+        assert "can unlock node" in refusal(fleet, f"cluster {command} {follower}")
     fleet.until_whole(2)
 
 
@@ -269,7 +271,7 @@ def test_a_root_in_a_file_fails_the_check_until_it_is_moved_or_accepted(fleet):
     node = member(fleet, SECOND)["Node"]
     fleet.stop(SECOND)
     wait_until(lambda: not member(fleet, SECOND)["Up"] and any(it["Leader"] for it in status(fleet)))
-    assert "another kind" in fleet.run(f"cluster remove {node} --lost", 1, **fleet.variables()).stderr
+    assert "another kind" in refusal(fleet, f"cluster remove {node} --lost")
     fleet.start(SECOND)
     assert "Give every client" in replace(fleet, SECOND)
     assert [it["FreshDisk"] for it in fleet.operator("root list")["Roots"]] == [False, False, True]
@@ -286,17 +288,21 @@ def test_one_node_needs_a_choice_and_a_joining_node_gets_peers(fleet):
     def files(host):
         return f"--config {fleet.config(host)} --data {data(fleet, host)}"
 
-    init = f"cluster init {machine(FIRST)} --operator-out ."
-    assert "whoever has the disk has every key" in fleet.fails(init, 2)
-    assert "--recovery-key" in fleet.fails(f"{init} --root peers", 2) and fleet.files(FIRST) == {}
-    fleet(f"{init} --root peers --recovery-key recovery.key")
+    fleet("cluster prepare mine")
+    init, public = f"cluster init {machine(FIRST)}", "--operator-public-key mine/operator.pub"
+    assert "whoever has the disk has every key" in fleet.fails(f"{init} {public}", 2)
+    assert "must not stay on a node" in fleet.fails(f"{init} --root peers", 2)
+    assert "--recovery-key" in fleet.fails(f"{init} {public} --root peers", 2) and fleet.files(FIRST) == {}
+    certificate = fleet(f"{init} {public} --root peers --recovery-key mine/recovery.key.pub")["OperatorCert"]
+    assert not clear_keys(fleet.directory / FIRST)
     fleet.start(FIRST)
-    fleet(f"root unlock {address(fleet, FIRST)} --recovery-key recovery.key")
+    fleet(f"root unlock {address(fleet, FIRST)} --recovery-key mine/recovery.key")
     fleet.env |= {"KEYWARD_ENDPOINTS": address(fleet, FIRST), "KEYWARD_CA": str(fleet.config(FIRST).parent / "ca.pem")}
-    fleet.env |= {"KEYWARD_OPERATOR_CERT": "operator.pem", "KEYWARD_OPERATOR_KEY": "operator.key"}
+    fleet.env |= {"KEYWARD_OPERATOR_CERT": certificate, "KEYWARD_OPERATOR_KEY": "mine/operator.key"}
+    wait_until(lambda: fleet.run("cluster status", None).returncode == 0)
     for host in [SECOND, THIRD]:
         (fleet.directory / "invitation").write_text(fleet("cluster invite")["Token"])
-        assert "weaker than the peers root" in fleet.fails(f"cluster join invitation {machine(host)} --root file")
+        assert "weaker than the peers root" in fleet.fails(f"cluster join invitation {machine(host)} --root file", 3)
         fleet(f"cluster join invitation {machine(host)}")
         fleet.start(host)
         until_ready(fleet, host)

@@ -35,6 +35,10 @@ class Site:
         address = f"127.0.0.1:{next(self.ports)}"
         return f"--config {name}/keyward.toml --data {name}/data --address {address} --listen {address}"
 
+    def first_machine(self, name):
+        """Returns the options of a machine that creates or restores a Region, and gets an operator."""
+        return f"{self.machine(name)} --operator-out {name}"
+
     @contextlib.contextmanager
     def running(self, name):
         """Runs a machine's node, and yields the operator whose certificate is on that machine."""
@@ -83,7 +87,7 @@ def site(binary, module_directory):
 @pytest.fixture(scope="module")
 def lost(site):
     """A Region whose machines are gone, after rotations of its domain key and removals of nodes."""
-    site.nobody(f"cluster init --root file --region {REGION} {site.machine('first')}")
+    site.nobody(f"cluster init --root file --region {REGION} {site.first_machine('first')}")
     shutil.copy(site.data / "first/ca.pem", site.data / "first-ca.pem")
     with site.running("first") as operator:
         operator(f"principal create {IAM}:user/admin --kind administrator --kind user --out admin")
@@ -121,7 +125,7 @@ def lost(site):
 def forger(site, lost):
     """The operator of another Region of the same name, which has the public part too."""
     site.unpin("whole.key.pub", "unpinned.pub")
-    site.nobody(f"cluster init --root file --region {REGION} {site.machine('forger')}")
+    site.nobody(f"cluster init --root file --region {REGION} {site.first_machine('forger')}")
     with site.running("forger") as forger:
         assert "pins another authority" in forger.fails("recovery-key set whole.key.pub")
         assert forger("recovery-key set unpinned.pub")["Fingerprint"] == lost.fingerprint
@@ -132,7 +136,7 @@ def forger(site, lost):
 def test_one_command_restores_on_an_empty_machine_again_and_again(site, lost):
     snapshot, ciphertexts = "whole.snapshot", list(lost.ciphertexts)
     for name in ["second", "third"]:
-        restored = site.nobody(f"snapshot restore {snapshot} --recovery-key whole.key {site.machine(name)}")
+        restored = site.nobody(f"snapshot restore {snapshot} --recovery-key whole.key {site.first_machine(name)}")
         assert restored["RecoveryKey"] == lost.fingerprint
         assert restored["OperatorArn"] == f"{IAM}:user/operator-{restored['NodeId']}"
         assert stat.S_IMODE(os.stat(restored["OperatorKey"]).st_mode) == 0o600
@@ -162,26 +166,18 @@ def test_a_restore_uses_the_configuration_in_the_environment(site, lost):
     }
     pod_user = Person(site, {**env, **{f"KEYWARD_{name}": str(value) for name, value in settings.items()}})
     pod_user("snapshot restore whole.snapshot --recovery-key whole.key")
-    assert sorted(os.listdir(pod)) == [
-        "ca.pem",
-        "data",
-        "node.key",
-        "node.pem",
-        "operator.key",
-        "operator.pem",
-        "root.key",
-    ]
+    assert sorted(os.listdir(pod)) == ["ca.pem", "data", "node.key", "node.pem", "root.key"]
     assert pod_user("snapshot verify whole.snapshot --recovery-key whole.key")["Restores"]
 
 
 def test_a_key_is_created_with_its_region(site):
-    site.nobody(f"cluster init --root file --recovery-key born.key {site.machine('born')}")
+    site.nobody(f"cluster init --root file --recovery-key born.key {site.first_machine('born')}")
     with site.running("born") as operator:
         assert not operator("recovery-key show")["Set"].startswith("1970")
         operator("snapshot save born.snapshot")
     assert site.nobody("snapshot verify born.snapshot --recovery-key born.key")["Restores"]
     for file, cause in [("born.key", "belongs offline"), ("born.key.pub", "another Region")]:
-        assert cause in site.nobody.fails(f"cluster init --root file --recovery-key {file} {site.machine('twin')}", status=FAILED)
+        assert cause in site.nobody.fails(f"cluster init --root file --recovery-key {file} {site.first_machine('twin')}", status=FAILED)
         assert (site.data / file).exists()
 
 
@@ -241,16 +237,16 @@ def test_enough_shares_open_a_snapshot_and_no_share_decides_alone(site, lost):
 
 
 def test_tombstones_end_a_recovery_key_that_was_removed(site, lost):
-    site.nobody(f"snapshot restore whole.snapshot --recovery-key whole.key {site.machine('later')}")
+    site.nobody(f"snapshot restore whole.snapshot --recovery-key whole.key {site.first_machine('later')}")
     with site.running("later") as operator:
         operator("snapshot save kept.snapshot")
         assert operator("recovery-key remove")["Removed"] == lost.fingerprint
         assert operator("snapshot save removed.snapshot")["RecoveryKey"] is None
     restore = "snapshot restore whole.snapshot --recovery-key whole.key"
     assert (
-        site.nobody(f"{restore} --tombstones kept.snapshot {site.machine('kept')}")["RecoveryKey"] == lost.fingerprint
+        site.nobody(f"{restore} --tombstones kept.snapshot {site.first_machine('kept')}")["RecoveryKey"] == lost.fingerprint
     )
-    restored = site.nobody(f"{restore} --tombstones later/data {site.machine('ended')}")
+    restored = site.nobody(f"{restore} --tombstones later/data {site.first_machine('ended')}")
     assert restored["RecoveryKey"] is None and any("now has none" in one for one in restored["Warnings"])
 
 

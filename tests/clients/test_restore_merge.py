@@ -50,7 +50,7 @@ def site(binary, module_directory):
 @pytest.fixture(scope="module")
 def lost(site):
     """A Region that has created, rotated and restricted keys after its backup, and was then killed."""
-    site.nobody(f"cluster init --root file --region {REGION} --recovery-key recovery.key {site.machine('first')}")
+    site.nobody(f"cluster init --root file --region {REGION} --recovery-key recovery.key {site.first_machine('first')}")
     site.nobody("recovery-key create wrong.key")
     with site.running("first") as operator:
         for name in ["admin", "denied", "deleted"]:
@@ -88,7 +88,7 @@ def lost(site):
 @pytest.mark.parametrize(("name", "source"), [("directory", MERGE), ("snapshot", "--merge later.snapshot")])
 def test_later_keys_are_merged_with_their_newest_state(site, lost, name, source):
     before = files(site.data / "first")
-    restored = site.nobody(f"{RESTORE} {source} --refuse-losses {site.machine(name)}")
+    restored = site.nobody(f"{RESTORE} {source} --refuse-losses {site.first_machine(name)}")
     assert files(site.data / "first") == before
     with site.running(name) as operator:
         admin = operator.person("admin")
@@ -114,7 +114,7 @@ def test_later_keys_are_merged_with_their_newest_state(site, lost, name, source)
 
 
 def test_a_source_that_does_not_open_is_named_with_the_fix(site, lost):
-    command = f"{RESTORE} --tombstones first/data {site.machine('sealed')}"
+    command = f"{RESTORE} --tombstones first/data {site.first_machine('sealed')}"
     assert "would be lost" in site.nobody.fails(f"{command} --refuse-losses", status=FAILED)
     assert not (site.data / "sealed").exists()
     restored = site.nobody(command)
@@ -146,7 +146,7 @@ def damaged(site, lost, tmp_path):
 
 def test_the_plan_names_the_losses_that_the_store_reveals(site, lost, damaged):
     before = files(site.data)
-    command = f"{RESTORE} --dry-run {site.machine('planned')}"
+    command = f"{RESTORE} --dry-run {site.first_machine('planned')}"
     blind = site.nobody(command)
     assert blind["StoreChecked"].startswith("not checked") and blind["AuditChecked"].startswith("not checked")
     with mock_s3() as s3:
@@ -171,7 +171,7 @@ def test_the_plan_names_the_losses_that_the_store_reveals(site, lost, damaged):
 
 
 def test_keys_that_the_store_shows_as_disabled_or_rotated_come_back_disabled(site, lost, damaged):
-    restored = site.nobody(f"{RESTORE} --store {damaged} {site.machine('informed')}")
+    restored = site.nobody(f"{RESTORE} --store {damaged} {site.first_machine('informed')}")
     assert sorted(restored["KeysKeptDisabled"]) == sorted([lost.disabled, lost.rotated])
     with site.running("informed") as operator:
         admin = operator.person("admin")
@@ -187,7 +187,7 @@ def test_the_plan_notices_a_record_that_was_changed_to_hide_a_revocation(site, l
     store = shutil.copytree(site.data / "store", tmp_path / "store")
     for file in store.rglob("*.jsonl.gz"):
         file.write_bytes(gzip.compress(re.sub(rb'(?m)^.*"DisableKey".*', forge, gzip.decompress(file.read_bytes()))))
-    command = f"{RESTORE} --dry-run {site.machine('misled')} --store {store}"
+    command = f"{RESTORE} --dry-run {site.first_machine('misled')} --store {store}"
     plan = site.nobody(command)
     assert plan["AuditChecked"].startswith("incomplete")
     assert any("does not match its chain hash" in warning for warning in plan["Warnings"])
@@ -236,7 +236,7 @@ def paste(site, operator, heading, paths):
 
 
 def test_a_source_is_merged_afterwards_and_nothing_of_either_is_lost(site, lost):
-    site.nobody(f"{RESTORE} {site.machine('early')}")
+    site.nobody(f"{RESTORE} {site.first_machine('early')}")
     with site.running("early") as operator:
         admin = operator.person("admin")
         operator(f"principal create {IAM}:user/new --kind user --out new")
@@ -287,10 +287,10 @@ def test_a_lost_nodes_machine_is_restored_with_its_data_directory(site, lost):
 
 
 def test_the_operators_of_restores_do_not_pile_up(site, lost):
-    earlier = site.nobody(f"{RESTORE} {site.machine('once')}")["OperatorArn"]
+    earlier = site.nobody(f"{RESTORE} {site.first_machine('once')}")["OperatorArn"]
     with site.running("once") as operator:
         operator("snapshot save once.snapshot")
-    restored = site.nobody(f"snapshot restore once.snapshot --recovery-key recovery.key {site.machine('twice')}")
+    restored = site.nobody(f"snapshot restore once.snapshot --recovery-key recovery.key {site.first_machine('twice')}")
     assert restored["OperatorsDisabled"] == [earlier]
     with site.running("twice") as operator:
         assert "disabled" in operator.person("once/operator").fails("principal list", status=None)
@@ -299,7 +299,7 @@ def test_the_operators_of_restores_do_not_pile_up(site, lost):
 
 @pytest.mark.parametrize("opener", ["--recovery-key recovery.key", "--roots-of original/keyward.toml"])
 def test_a_rehearsal_accepts_no_credential_of_the_original(site, lost, opener):
-    site.nobody(f"snapshot restore later.snapshot --recovery-key recovery.key {site.machine('original')}")
+    site.nobody(f"snapshot restore later.snapshot --recovery-key recovery.key {site.first_machine('original')}")
     with site.running("original") as original:
         original("oidc-provider create https://issuer.example --client-id a")
         original("snapshot save original.snapshot")
@@ -316,7 +316,7 @@ def test_a_rehearsal_accepts_no_credential_of_the_original(site, lost, opener):
             assert all(decrypts(operator.person("copy/admin"), one) for one in lost.ciphertexts)
         assert not decrypts(original.person("copy/admin"), lost.ciphertexts[0])
         assert decrypts(original.person("admin"), lost.ciphertexts[0])
-    assert "rehearsal" in site.nobody.fails(f"{RESTORE} --merge copy {site.machine('mixed')}", status=FAILED)
+    assert "rehearsal" in site.nobody.fails(f"{RESTORE} --merge copy {site.first_machine('mixed')}", status=FAILED)
     for name in ["original", "copy"]:
         shutil.rmtree(site.data / name)
     (site.data / "original.snapshot").unlink()

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 from node_keys import clear_keys
-from peers_support import RECOVERY_KEY, copy_disk, events, member, new_ciphertext, until_locked, until_ready
+from peers_support import RECOVERY_KEY, copy_disk, events, member, new_ciphertext, refusal, until_locked, until_ready
 from setup_support import HOSTS, open_fleet
 from support import wait_until
 
@@ -24,6 +24,18 @@ def fleet(binary, tmp_path):
 def move(config, host, elsewhere):
     """The thief's machine has another address."""
     config.write_text(config.read_text().replace(f'"{host}:', f'"{elsewhere}:'))
+
+
+def restart(fleet, host):
+    """Returns once the node has replaced both its splits."""
+
+    def refreshes():
+        return fleet.processes[host].output().count("has a new half")
+
+    before = (fleet.directory / f"{host}.log").read_text().count("has a new half")
+    fleet.start(host)
+    wait_until(lambda: refreshes() == before + 2)
+    fleet.until_whole(3)
 
 
 def attempts(fleet, config, number):
@@ -46,8 +58,7 @@ def test_no_single_disk_opens_a_key(fleet):
         fleet.stop(host)
         configs[host] = copy_disk(fleet, host, f"copy-{number}")
         move(configs[host], host, f"127.0.2.{number + 1}")
-        fleet.start(host)
-        fleet.until_whole(3)
+        restart(fleet, host)
         assert not clear_keys(fleet.directory / f"copy-{number}")
 
     def try_all(number):
@@ -72,8 +83,7 @@ def test_a_current_disk_gets_no_pad_at_another_address_nor_an_old_one_at_its_own
     old, current = copy_disk(fleet, THIRD, "old"), copy_disk(fleet, THIRD, "current")
     move(current, THIRD, "127.0.2.3")
     assert "nobody has unlocked" in fleet.fails(f"snapshot verify snapshot --config {current}")
-    fleet.start(THIRD)
-    fleet.until_whole(3)
+    restart(fleet, THIRD)
 
     # Beside one current disk, and beside the whole Region.
     fleet.stop(*HOSTS)
@@ -94,17 +104,16 @@ def test_the_disk_of_a_removed_node_opens_nothing_and_a_release_keeps_it_from_pa
 
     node = member(fleet, THIRD)["Node"]
     remove = f"cluster remove {node} --lost"
-    assert "it runs" in fleet.run(remove, 1, **fleet.variables()).stderr
+    assert "it runs" in refusal(fleet, remove)
     fleet.stop(THIRD)
     until_down(THIRD)
 
     # A thief who answers at its address gets the root, and leaves a trace.
     fleet(f"snapshot verify snapshot --config {copy_disk(fleet, THIRD, 'early')}")
     wait_until(lambda: THIRD in events(fleet, "ReleaseRootPad", [FIRST, SECOND]))
-    assert "has unlocked it" in fleet.run(remove, 1, **fleet.variables()).stderr
+    assert "has unlocked it" in refusal(fleet, remove)
 
-    fleet.start(THIRD)
-    fleet.until_whole(3)
+    restart(fleet, THIRD)
     fleet.stop(THIRD)
     until_down(THIRD)
     fleet.operator(remove)

@@ -207,7 +207,8 @@ impl Machines {
     /// that may manage and use keys: `app.pem` and `app.key` in the first machine's directory.
     pub fn initialize_region(&mut self) {
         let config = |machines: &Self, node| machines.config(node).display().to_string();
-        self.run_ok(1, &["cluster", "init", "--config", &config(self, 1)]);
+        let out = format!("--operator-out={}", self.etc(1).display());
+        self.run_ok(1, &["cluster", "init", &out, "--config", &config(self, 1)]);
         self.start(1);
         for node in 2..=3 {
             let invitation = self.etc(node).join("invitation");

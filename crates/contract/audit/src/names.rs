@@ -14,10 +14,11 @@ pub const SUMMARY_EVENT: &str = "SummarizeCalls";
 const OWN_EVENTS: &str = "ActivateDomainKey AdoptAuditRecords AnnounceChange ApplyChange \
     ChangeMembership ChangeQuota ClaimCertificate DeleteExpiredKeyMaterial DeleteKey DeregisterRoot \
     DetectBrokenAuditChain EraseNodeData ExportAccessKeys ExportDomainKey ExportKeyMaterial \
-    ExportSigningKeys ExportToRecoveryKey FoundRegion PurgeObject ReaddressNodes RecoverOperator \
-    RecoverRegion RegisterRoot RemoveAuditSegments RenewDevelopmentCertificate RestoreAuditSegment \
-    RestoreRegion ResumeNode RotateKey SummarizeCalls SynchronizeIdentity \
-    SynchronizeMultiRegionKey SynchronizeObject UseApproval";
+    ExportSigningKeys ExportToRecoveryKey FoundRegion LendRoot PurgeObject ReaddressNodes \
+    RecoverOperator RecoverRegion RegisterRoot ReleaseRootPad RemoveAuditSegments \
+    RenewDevelopmentCertificate RestoreAuditSegment RestoreRegion ResumeNode RotateKey \
+    SummarizeCalls SynchronizeIdentity SynchronizeMultiRegionKey SynchronizeObject \
+    UnlockWithRecoveryKey UseApproval";
 
 /// The errors of AWS's protocols that stand for a reason, and not for a code.
 const ERRORS_OF_REASONS: [&str; 2] = ["RequestTimeout", "PackedPolicyTooLarge"];

@@ -33,8 +33,9 @@ use crate::backup::survivor::RecoverWithStore;
 #[derive(Subcommand)]
 pub enum ClusterCommand {
     /// Create a Region on this machine, with its authority, first operator and first node
-    #[command(after_help = "Example:\n  keyward cluster init --region eu-west-1 --address \
-                            kms-1.example.com:7100 --root peers --recovery-key /media/safe/recovery.key")]
+    #[command(after_help = "Example:
+  keyward cluster init --region eu-west-1 --address kms-1.example.com:7100 --root peers \\
+    --operator-public-key operator.pub --recovery-key recovery.key.pub")]
     Init(InitArgs),
     /// Create the secret and the keys with which nodes found a Region by themselves
     #[command(after_help = "Example:\n  keyward cluster prepare region-files")]
@@ -68,7 +69,7 @@ of the certificate's lifetime is over. Then it renews the certificate.")]
     /// the host of a member, with its node stopped
     #[command(after_help = "Example:
   systemctl stop keyward
-  keyward cluster recover-operator --config /etc/keyward/keyward.toml --out /root/keyward-operator
+  keyward cluster recover-operator --config /etc/keyward/keyward.toml --public-key operator.pub --out /root
   systemctl start keyward")]
     RecoverOperator(RecoverOperatorArgs),
     /// Set the addresses of the nodes after all of them have changed. Run this on each host, with

@@ -4,7 +4,7 @@ mod authorities;
 mod content;
 pub(crate) mod inspect;
 pub(crate) mod offline_hsm;
-mod operator;
+pub(crate) mod operator;
 mod recovery;
 mod restore;
 mod restore_error;

@@ -65,10 +65,11 @@ impl Splits {
         let pair = |pair: &Pair| PairView {
             peer: pair.peer.clone(),
             given: pair.masks.iter().map(|it| it.id).collect(),
-            confirmed: match &pair.masks[..] {
-                [only] if only.is_confirmed && self.covers(only) => Some(only.id),
-                _ => None,
-            },
+            confirmed: pair
+                .masks
+                .first()
+                .filter(|it| it.is_confirmed && self.covers(it))
+                .map(|it| it.id),
             held: pair.pad.as_ref().map(|it| (it.id, it.key)),
             is_released: pair.is_released,
         };

@@ -44,5 +44,8 @@ pub async fn move_to_peers(client: &Client) -> Result<(), Failure> {
             root.location
         );
     }
+    errln!(
+        "A restore takes its root from [root] in the node's configuration, or in region.toml: name peers there"
+    );
     Ok(())
 }

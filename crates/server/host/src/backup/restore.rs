@@ -26,8 +26,7 @@ pub struct RestoreFromStore {
     /// state of the stores, or else the newest directory. The keys and revocations of all others are merged
     #[arg(long, env = "KEYWARD_BACKUP_STORE", value_name = "SOURCE", required = true)]
     from: Vec<String>,
-    /// First install this kit of `keyward setup kits`, and afterwards start the node. Only --operator-out then
-    /// creates an operator
+    /// First install this kit of `keyward setup kits`, and afterwards start the node
     #[arg(long, value_name = "FILE", conflicts_with = "rehearsal")]
     kit: Option<PathBuf>,
     #[command(flatten)]

@@ -5,18 +5,20 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::Args;
-use keyward_authority::{Authority, signing_request};
+use keyward_authority::{Authority, Subject, requested_key, signing_request};
 use keyward_client::{Client, ClientConfig};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
 use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
 use keyward_node::config::{Config, TimerProfile};
+use keyward_node::credentials::queue_operator;
 use keyward_node::node_key::SealedKey;
 use keyward_node::setup::file_rollback::FileRollback;
 use keyward_node::setup::{absolute, create_directory, first_hosts, preflight};
 use keyward_node::{roots, unlock};
 use keyward_proto::v1;
 use keyward_roots::RootSpec;
+use keyward_service::QueuedOperator;
 use keyward_terminal::output::{Format, outln, print_fields};
 use keyward_terminal::{Failure, fields, pem};
 
@@ -27,6 +29,9 @@ use crate::cluster::running::{start_quiet_log, with_running_node};
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// The interval between attempts to connect to it.
 const RETRY_INTERVAL: Duration = Duration::from_millis(25);
+
+/// The lifetime of a certificate that only creates the Region.
+const FOUNDING_CERTIFICATE_MS: i64 = 10 * 60_000;
 
 /// The options of `keyward cluster init`.
 #[derive(Args, Clone, Debug)]
@@ -42,16 +47,20 @@ pub struct InitArgs {
     /// Name of the first operator
     #[arg(long, default_value = "operator")]
     operator: String,
-    /// Directory for the first operator's certificate and private key [default: the directory of
-    /// the configuration file]
+    /// The first operator's public key, such as operator.pub of `keyward cluster prepare`. Its certificate is written
+    /// beside the configuration file, and no private key is on this machine
+    #[arg(long, value_name = "FILE")]
+    operator_public_key: Option<PathBuf>,
+    /// Directory for the first operator's certificate. Without --operator-public-key, a private key is created there
+    /// too, which controls every key: name a directory that is not on the node's disk
     #[arg(long, value_name = "DIR")]
     operator_out: Option<PathBuf>,
     /// Certificate (PEM) of an outside authority, which may certify principals. Can be given
     /// several times; `keyward authority add` adds more later
     #[arg(long, value_name = "FILE")]
     outside_authority: Vec<PathBuf>,
-    /// Create the recovery key in this file, and its public part in FILE.pub. It opens every snapshot:
-    /// keep it offline. If the file exists, it must be the public part of a key
+    /// The public part of the recovery key, such as recovery.key.pub of `keyward cluster prepare`. If the file does
+    /// not exist, the key is created in it, and its public part in FILE.pub. It opens every snapshot: keep it offline
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
 }
@@ -113,6 +122,14 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     let config = configure(&args.node, &args.region, TimerProfile::Default, &mut rollback)?;
     preflight::check_empty(&config)?;
     preflight::check_addresses(&config)?;
+    if args.operator_public_key.is_none() && args.operator_out.is_none() {
+        return Err(Failure::usage("the first operator's private key controls every key, so it must not stay on a node").next(
+            "run `keyward cluster prepare DIR` on your own machine, and pass its operator.pub as --operator-public-key. \
+             Or have the key created in a directory: --operator-out DIR",
+        ));
+    }
+    let public_key =
+        args.operator_public_key.as_deref().map(keyward_node::bootstrap::public_key).transpose()?;
     let is_split = matches!(config.root, RootSpec::Peers(_));
     if is_split && args.recovery_key.is_none() {
         return Err(Failure::usage("until a second node has joined, only the recovery key unlocks a root of the kind peers")
@@ -155,13 +172,35 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     write_pem(&mut rollback, &config.tls.certificate, "CERTIFICATE", &node.certificate, 0o644)?;
     pem::write_text(&config.tls.private_key, &seal(&config, &key).await?.to_text()?, 0o600)?;
     rollback.created(&config.tls.private_key);
+    let certify = |key: &[u8], end| {
+        let issued = authority.issue_for_key(
+            key,
+            &Subject::Principal(operator.clone()),
+            &[],
+            end,
+            &*entropy,
+            now,
+        );
+        issued.map_err(Failure::from_error)
+    };
+    // If the operator's own key is elsewhere, this one only creates the Region, and is never stored.
     let (operator_key, request) = signing_request().map_err(Failure::from_error)?;
-    let issued = authority
-        .issue(&request, &operator, CERTIFICATE_DAYS_DEFAULT, &*entropy, now)
-        .map_err(Failure::from_error)?;
-    let (cert_path, key_path) = (directory.join("operator.pem"), directory.join("operator.key"));
-    write_pem(&mut rollback, &cert_path, "CERTIFICATE", &issued.certificate, 0o644)?;
-    write_pem(&mut rollback, &key_path, "PRIVATE KEY", &operator_key, 0o600)?;
+    let end = now.plus_days(CERTIFICATE_DAYS_DEFAULT);
+    let own = public_key.map(|key| certify(&key, end)).transpose()?;
+    let end = if own.is_some() { Timestamp(now.0 + FOUNDING_CERTIFICATE_MS) } else { end };
+    let issued = certify(&requested_key(&request).map_err(Failure::from_error)?, end)?;
+    let (cert_path, key_path) =
+        (directory.join("operator.pem"), own.is_none().then(|| directory.join("operator.key")));
+    write_pem(
+        &mut rollback,
+        &cert_path,
+        "CERTIFICATE",
+        &own.as_ref().unwrap_or(&issued).certificate,
+        0o644,
+    )?;
+    if let Some(path) = &key_path {
+        write_pem(&mut rollback, path, "PRIVATE KEY", &operator_key, 0o600)?;
+    }
     let recovery = match &args.recovery_key {
         Some(file) => {
             Some(crate::recovery_key::for_new_region(file, authority.certificate(), &mut rollback)?)
@@ -199,6 +238,11 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
         Ok(initialized.region_id)
     };
     let region_id = with_running_node(&config, initialize_region).await?;
+    if let Some(own) = own {
+        let queued =
+            QueuedOperator { arn: operator.clone(), serial: own.serial, not_after: own.not_after };
+        queue_operator(&config.node.data, &queued)?;
+    }
     rollback.commit();
     match format {
         Format::Json => print_fields(
@@ -222,7 +266,7 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
             config.address(),
             config.tls.authority.display(),
             cert_path.display(),
-            key_path.display(),
+            key_path.as_ref().map_or("YOUR_PRIVATE_KEY".to_owned(), |it| it.display().to_string()),
             args.account,
             args.account,
         ),

@@ -9,7 +9,7 @@ use std::fs;
 use std::path::PathBuf;
 
 use clap::Args;
-use keyward_authority::{Subject, requested_key, signing_request};
+use keyward_authority::Subject;
 use keyward_env::{Env, RealEnv};
 use keyward_model::{AccountId, PrincipalArn, Timestamp};
 use keyward_node::config::{Config, Overrides};
@@ -22,6 +22,7 @@ use keyward_terminal::{Columns, Failure, NewFile, Row, fields, pem, row};
 
 use crate::snapshot::NodeRootsArgs;
 use crate::snapshot::offline_hsm::OfflineHsm;
+use crate::snapshot::operator::new_or_given_key;
 
 /// The lifetime of the certificate, in days. It can be renewed.
 const OPERATOR_DAYS: u32 = 90;
@@ -40,7 +41,7 @@ pub struct RecoverOperatorArgs {
     /// Directory for the new files operator.pem and operator.key
     #[arg(long, value_name = "DIR")]
     out: PathBuf,
-    /// Certify the public key in this PEM file, and write no operator.key
+    /// Certify the public key in this PEM file, so that no private key is on this machine
     #[arg(long, value_name = "FILE")]
     public_key: Option<PathBuf>,
 }
@@ -79,13 +80,7 @@ pub async fn recover_operator(args: RecoverOperatorArgs, format: Format) -> Resu
     let offline_hsm = OfflineHsm::open(&config, &args.node.roots, "").await?;
     OfflineHsm::open_domain_keys(&offline_hsm.hsm, &state).await?;
     let authority = open_authority(&offline_hsm.hsm, &facts).map_err(Failure::from_error)?;
-    let (key, public_key) = match &args.public_key {
-        Some(file) => (None, keyward_node::bootstrap::public_key(file)?),
-        None => {
-            let (key, request) = signing_request().map_err(Failure::from_error)?;
-            (Some(key), requested_key(&request).map_err(Failure::from_error)?)
-        }
-    };
+    let (key, public_key) = new_or_given_key(args.public_key.as_deref())?;
     let now = Timestamp(RealEnv.wall_now_ms());
     // The certificate must also work in a Region whose time is stuck in the future.
     let ends = now.max(Timestamp(state.date().0 - state.clock_offset_ms)).plus_days(OPERATOR_DAYS);

@@ -26,8 +26,13 @@ pub async fn found(connect: &ConnectArgs, path: &Path) -> Result<(), Failure> {
     let (secret, variables) = (directory.file(SECRET), directory.file("env"));
     let is_new = !directory.is_founded() || (secret.exists() && !variables.exists());
     if directory.is_founded() {
-        let answered =
-            async { Ok::<_, Failure>(fetch_status(&directory.operator(connect)?).await?) };
+        let answered = async {
+            match fetch_status(&directory.operator(connect)?).await {
+                // A node that is still entering the Region knows nothing of it.
+                Err(error) if !is_new || error.code.is_none() => Err(Failure::from(error)),
+                _ => Ok(()),
+            }
+        };
         // A claim that was killed can leave the CA file without the certificate.
         if directory.file("certificate.pem").exists() || !is_new {
             answered.await.map_err(|failure| {
@@ -115,7 +120,12 @@ async fn finish(connect: &ConnectArgs, directory: &Directory) -> Result<(), Fail
 async fn until_all_vote(client: &Client, count: usize) -> Result<(), Failure> {
     let began = RealEnv.boot_now();
     loop {
-        let status = fetch_status(client).await?;
+        let status = match fetch_status(client).await {
+            Err(_) if RealEnv.boot_now() - began <= VOTERS_PATIENCE => {
+                v1::ClusterStatusResponse::default()
+            }
+            status => status?,
+        };
         let voters = status.nodes.iter().filter(|it| it.role == "voter" && it.reachable).count();
         if voters >= count && !status.voters_change {
             return Ok(());

@@ -60,8 +60,11 @@ pub struct RestoreArgs {
     node: NodeArgs,
     #[command(flatten)]
     roots: RootsArgs,
-    /// Create a new operator, and write its certificate and private key to this directory [default
-    /// with --recovery-key or --rehearsal: the directory of the node's certificate]
+    /// Create a new operator with this public key. Its certificate is written beside the node's, or to --operator-out
+    #[arg(long, value_name = "FILE")]
+    operator_public_key: Option<PathBuf>,
+    /// Create a new operator, and write its certificate and private key to this directory, which should not be on the
+    /// node's disk [default with --rehearsal: the directory of the node's certificate]
     #[arg(long, value_name = "DIR")]
     operator_out: Option<PathBuf>,
     /// Merge what is left of the Region: the data directory of a lost node, or another snapshot. Its
@@ -127,7 +130,7 @@ impl RestoreArgs {
         Ok(open(&self.file, "reading")?.header().clone())
     }
 
-    /// Restores with the configuration that a kit has written, and creates an operator only with `--operator-out`.
+    /// Restores with the configuration that a kit has written.
     pub fn use_kit(&mut self, config: PathBuf) {
         (self.node.config, self.has_kit) = (config, true);
     }

@@ -42,7 +42,10 @@ async fn stand_in(config: &Config) -> Result<Vec<Arc<PeersRoot>>, Failure> {
     if splits.view().is_locked {
         errln!("this node is locked, and waits for {waits_for}");
     }
-    if !wait(config, Some(PATIENCE)).await? || splits.view().roots.is_empty() {
+    let is_unlocked = wait(config, Some(PATIENCE)).await;
+    // The command may go on to move the data directory.
+    splits_file::close(config);
+    if !is_unlocked? || splits.view().roots.is_empty() {
         return Err(Failure::new(format!(
             "nobody has unlocked this node at {} within {} s: start another member, and repeat this command",
             config.address(),

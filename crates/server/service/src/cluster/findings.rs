@@ -236,7 +236,7 @@ impl<E: NodeEnv> Cluster<E> {
                 }),
             ),
             (KMIP, Duration::ZERO, crate::certificates::kmip_port::fault(state, self.host.now())),
-            (SPLITS, Duration::ZERO, self.split_fault(state, now - self.booted).filter(|_| serves)),
+            (SPLITS, GRACE, self.split_fault(state, now - self.booted).filter(|_| serves)),
             (FILE_ROOT, Duration::ZERO, self.file_root_fault(state)),
         ]
     }

@@ -240,7 +240,7 @@ impl<E: NodeEnv> Cluster<E> {
         let follows = self.host.node.members().iter().any(|m| m.node == me && !m.voter);
         if follows
             && was_invited(state, me)
-            && self.has_given_pads()
+            && self.has_exchanged_splits(state)
             && self.host.node.admit_now().is_ok()
         {
             self.host

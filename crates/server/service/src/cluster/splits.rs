@@ -353,18 +353,24 @@ impl<E: NodeEnv> Cluster<E> {
         };
         splits.refresh(self.host.env(), (&peer_of(member), is_due), ask).await?;
         if is_due {
+            tracing::info!(node = member.node, "a member has a new half of this node's root");
             self.splits.exchanges.lock().entry(member.node).or_default().refreshed = Some(now);
         }
         Ok(())
     }
 
-    /// Returns whether this node could start again: a member has its pad, and all others were asked.
-    pub(super) fn has_given_pads(&self) -> bool {
+    /// Returns whether this node has exchanged splits with each member that responds, and with one at least.
+    pub(super) fn has_exchanged_splits(&self, state: &State) -> bool {
         let Some(view) = self.split_view().filter(|it| !it.roots.is_empty()) else { return true };
         let (members, exchanges) = (self.other_members(), self.splits.exchanges.lock());
-        members.iter().all(|it| exchanges.get(&it.node).is_some_and(|it| it.tried.is_some()))
-            && members
-                .iter()
-                .any(|it| view.with_node(it.node).is_some_and(|it| it.confirmed.is_some()))
+        let is_whole = |member: &Member| {
+            view.with_node(member.node).is_some_and(|pair| {
+                pair.confirmed.is_some() && (pair.held.is_some() || !state.needs_peers(member.node))
+            })
+        };
+        let has_failed = |member: &Member| {
+            exchanges.get(&member.node).is_some_and(|it| matches!(it.tried, Some((_, false))))
+        };
+        members.iter().any(is_whole) && members.iter().all(|it| is_whole(it) || has_failed(it))
     }
 }

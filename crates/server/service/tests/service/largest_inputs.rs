@@ -34,7 +34,7 @@ const REJECTED: &[(&[&str], &str)] = &[
         "nobody has one",
     ),
     (&["InitializeRegion"], "a Region with an account is initialized"),
-    (&["AddNode", "Enter", "RemoveNode", "RetireNode"], "they need a second node"),
+    (&["AddNode", "Enter", "RemoveNode", "RetireNode", "UnlockNode"], "they need a second node"),
     (&["AddRoot", "RemoveRoot", "SubmitShare", "TakeShare"], "they need a host's root files"),
     (
         &["ConfirmDeletions", "Reconcile", "TestKeyMaterials"],

@@ -72,11 +72,13 @@ impl FirstNode {
             .map_err(Failure::from_error)?;
         // Some callers still trust only a former authority.
         let chain = [vec![issued.certificate], former].concat();
-        let needs_operator =
-            args.rehearsal || (offline_hsm.recovery_key.is_some() && !args.has_kit);
+        let public_key = args.operator_public_key.as_deref();
+        let needs_operator = args.rehearsal || public_key.is_some();
         let beside_node = config.tls.certificate.parent().filter(|_| needs_operator);
         let operator = (args.operator_out.as_deref().or(beside_node))
-            .map(|directory| NewOperator::issue(&issuer, &backup.state, node, directory))
+            .map(|directory| {
+                NewOperator::issue(&issuer, &backup.state, node, (directory, public_key))
+            })
             .transpose()?;
         let authority = issuer.certificate().to_vec();
         Ok(Self { node, chain, private_key, authority, operator, rehearsal })

@@ -256,11 +256,11 @@ impl Report<'_> {
                 peers.join(", ")
             );
         }
-        let certificate = first.operator.as_ref().map_or(String::new(), |operator| {
+        let certificate = first.operator.as_ref().map_or("   # operators keep their certificates".to_owned(), |operator| {
             format!(
                 " \\\n                              KEYWARD_OPERATOR_CERT={} KEYWARD_OPERATOR_KEY={}",
                 operator.certificate_file.display(),
-                operator.key_file.display()
+                operator.key_file.as_ref().map_or("YOUR_PRIVATE_KEY".to_owned(), |it| it.display().to_string())
             )
         });
         let (address, ca) = (config.address(), config.tls.authority.display());
