@@ -399,7 +399,9 @@ def initialized(site):
     (node,) = site.add(1)
     aws, observe = f"127.0.0.1:{site.base + 20}", f"127.0.0.1:{node.observe}"
     addresses = f"--address {node.address} --listen {node.address} --observe {observe} --aws {aws}"
-    result = site.succeeds(f"cluster init --root file --operator-out one --config one/keyward.toml --data data {addresses} --name kms.test")
+    result = site.succeeds(
+        f"cluster init --root file --operator-out one --config one/keyward.toml --data data {addresses} --name kms.test"
+    )
     assert "ERROR" not in result.stderr
     node.variables = lambda: {
         "KEYWARD_CONFIG": str(site.directory / "one/keyward.toml"),

@@ -203,7 +203,16 @@ def test_it_says_what_it_needs_and_refuses_a_production_volume(bundle, volume, t
 
     status, printed = ends(None)
     assert status == 1 and "mount a volume or a tmpfs" in printed
-    init = ["cluster", "init", "--root=file", "--operator-out=/var/lib/keyward/etc", "--address", "127.0.0.1:7100", "--config", "/var/lib/keyward/etc/keyward.toml"]
+    init = [
+        "cluster",
+        "init",
+        "--root=file",
+        "--operator-out=/var/lib/keyward/etc",
+        "--address",
+        "127.0.0.1:7100",
+        "--config",
+        "/var/lib/keyward/etc/keyward.toml",
+    ]
     init += ["--data", "/var/lib/keyward/data"]
     status, printed = ends(volume, arguments=init, variables=["KEYWARD_HSM_ALLOW_UNLOCKED=true"])
     assert status == 0, printed

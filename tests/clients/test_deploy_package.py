@@ -98,7 +98,9 @@ def test_installing_starts_nothing_and_brings_all_files(machine):
 
 
 def test_a_node_outlives_an_upgrade_and_a_purge_and_is_restored_without_chown(machine):
-    machine.run("keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100 --recovery-key /etc/keyward/recovery.key")
+    machine.run(
+        "keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100 --recovery-key /etc/keyward/recovery.key"
+    )
     machine.run(f"systemctl enable --now keyward\n{USER}{CREATE_KEY}")
     assert machine.run("stat -c %U /etc/keyward/{operator,recovery}.key").split() == ["root", "root"]
     process = unit(machine, "MainPID")
@@ -116,7 +118,9 @@ def test_a_node_outlives_an_upgrade_and_a_purge_and_is_restored_without_chown(ma
     machine.run(f"""{OPERATOR}
         keyward snapshot save snapshot; mv /etc/keyward/recovery.key .
         systemctl stop keyward; rm -r /etc/keyward/* /var/lib/keyward/*""")
-    machine.run("keyward snapshot restore snapshot --recovery-key recovery.key --address localhost:7100 --operator-out /etc/keyward")
+    machine.run(
+        "keyward snapshot restore snapshot --recovery-key recovery.key --address localhost:7100 --operator-out /etc/keyward"
+    )
     machine.run("systemctl start keyward")
     assert machine.run(DECRYPT) == "secret"
     assert "mode is different" not in machine.run("journalctl --no-pager")
@@ -186,7 +190,9 @@ def test_a_region_forms_by_itself_under_the_unit(machine):
 def test_the_steps_of_the_kubernetes_page_end_with_a_healthy_plugin(machine):
     page = (ROOT / "docs/develop/kubernetes-secrets.md").read_text()
     create_key, create_user, start = re.findall(r"(?s)```sh\n(.*?)```", page)[:3]
-    machine.run(f"keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}")
+    machine.run(
+        f"keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}"
+    )
     key = re.search(r"key/([\w-]+)", machine.run(USER + create_key))[1]
     machine.run(f"sed s/KEY_ID/{key}/ /usr/share/keyward/kubernetes-plugin/policy.json >policy.json")
     machine.run(OPERATOR + create_user)
@@ -200,7 +206,9 @@ def test_the_steps_of_the_kubernetes_page_end_with_a_healthy_plugin(machine):
 def test_the_steps_of_the_page_on_disks_end_with_a_server_that_advertises(machine):
     page = (ROOT / "docs/develop/disks.md").read_text()
     create_user, start, add = re.findall(r"(?s)```sh\n(.*?)```", page)[:3]
-    machine.run(f"keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}")
+    machine.run(
+        f"keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}"
+    )
     machine.run(OPERATOR + create_user)
     machine.run(re.sub(r"kms-1.*", "localhost:7100", start).replace("10.1.0.0/16", "127.0.0.1").replace("7500", "80"))
     machine.run(USER + add)

@@ -177,7 +177,9 @@ def test_a_key_is_created_with_its_region(site):
         operator("snapshot save born.snapshot")
     assert site.nobody("snapshot verify born.snapshot --recovery-key born.key")["Restores"]
     for file, cause in [("born.key", "belongs offline"), ("born.key.pub", "another Region")]:
-        assert cause in site.nobody.fails(f"cluster init --root file --recovery-key {file} {site.first_machine('twin')}", status=FAILED)
+        assert cause in site.nobody.fails(
+            f"cluster init --root file --recovery-key {file} {site.first_machine('twin')}", status=FAILED
+        )
         assert (site.data / file).exists()
 
 
@@ -244,7 +246,8 @@ def test_tombstones_end_a_recovery_key_that_was_removed(site, lost):
         assert operator("snapshot save removed.snapshot")["RecoveryKey"] is None
     restore = "snapshot restore whole.snapshot --recovery-key whole.key"
     assert (
-        site.nobody(f"{restore} --tombstones kept.snapshot {site.first_machine('kept')}")["RecoveryKey"] == lost.fingerprint
+        site.nobody(f"{restore} --tombstones kept.snapshot {site.first_machine('kept')}")["RecoveryKey"]
+        == lost.fingerprint
     )
     restored = site.nobody(f"{restore} --tombstones later/data {site.first_machine('ended')}")
     assert restored["RecoveryKey"] is None and any("now has none" in one for one in restored["Warnings"])

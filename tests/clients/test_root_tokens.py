@@ -62,7 +62,9 @@ class Host:
         text += "".join(f'{name} = "{value}"\n' for name, value in root.items() if value)
         (self.directory / "keyward.toml").write_text(text)
         # Some tokens first generate an RSA key.
-        return self.call("cluster", "init", "--operator-out=.", "--region", REGION, "--config", "keyward.toml", "--timeout", "60")
+        return self.call(
+            "cluster", "init", "--operator-out=.", "--region", REGION, "--config", "keyward.toml", "--timeout", "60"
+        )
 
     def init(self, module, **root):
         """Creates the Region, and a file that is encrypted with one of its keys."""

@@ -158,7 +158,9 @@ def test_a_new_root_needs_a_choice_of_the_boot_state_and_an_existing_one_does_no
     without_choice = f"root add 1 tpm --path {path} --device {tpm.socket}"
     assert "--any-boot-state" in node.fails(without_choice) and not path.exists()
     first = site.machine(undecided)
-    assert "pcrs = [0, 7]" in first.fails("cluster init --operator-out .") and not (first.directory / "root.tpm").exists()
+    assert (
+        "pcrs = [0, 7]" in first.fails("cluster init --operator-out .") and not (first.directory / "root.tpm").exists()
+    )
     node(f"snapshot save {tmp_path}/snapshot")
     plan = f"snapshot restore {tmp_path}/snapshot --roots-of {node.directory}/keyward.toml --allow-running-region --dry-run"
     assert "pcrs = [0, 7]" in first.fails(plan)

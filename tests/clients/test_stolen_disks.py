@@ -75,7 +75,9 @@ def test_no_single_disk_opens_a_key(fleet):
     assert len(clear_keys(fleet.directory / "front")) == 1
     secret = max((fleet.region / "recovery.key").read_text().split(), key=len)
     files = [it for name in [*HOSTS, "front", "store"] for it in (fleet.directory / name).rglob("*") if it.is_file()]
-    assert len(files) > 30 and not [it for it in files if it.name.endswith((".key", ".pub")) and secret in it.read_text()]
+    assert len(files) > 30 and not [
+        it for it in files if it.name.endswith((".key", ".pub")) and secret in it.read_text()
+    ]
 
 
 def test_a_current_disk_gets_no_pad_at_another_address_nor_an_old_one_at_its_own(fleet):

@@ -78,6 +78,9 @@ def fields(root: pathlib.Path, file: pathlib.Path, rust_type: str, path: str, is
     if item and item.serde("try_from") == ["Vec<String>"]:
         yield f"{path}[] string"
         return
+    if item and rust_type.endswith("Options") and not item.members:
+        yield f"{path} needs []"
+        return
     if item is None or not item.members or item.serde("try_from"):
         yield f"{path} " + next((kind for rust, kind in SCALARS.items() if re.fullmatch(rust, rust_type)), "string")
         return

@@ -517,7 +517,9 @@ def cluster(k: Shell) -> None:
         first, second, third = (f"127.0.0.1:{ports.getsockname()[1] + number}" for number in [1, 2, 3])
         config = "--config one/keyward.toml"
         addresses = f"--address {first} --listen {first}"
-        k(f"cluster init --root file --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out .")
+        k(
+            f"cluster init --root file --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out ."
+        )
         k.env = {"KEYWARD_ENDPOINTS": first, "KEYWARD_CA": "one/ca.pem", **signed_by("operator")}
         k(f"config check {config}")
         with node(k, "one"):

@@ -313,7 +313,17 @@ def test_a_snapshot_of_a_later_version_is_rejected(old, command):
 def test_a_data_directory_of_a_later_version_is_rejected(empty, command):
     node = empty.eu
     addresses = ["--address", node.address, "--listen", node.address]
-    node("cluster", "init", "--root=file", "--operator-out=.", "--config", node.config, "--data", node.directory / "data", *addresses)
+    node(
+        "cluster",
+        "init",
+        "--root=file",
+        "--operator-out=.",
+        "--config",
+        node.config,
+        "--data",
+        node.directory / "data",
+        *addresses,
+    )
     set_region_schema(node.directory / "data", LATER_SCHEMA)
     before = contents(node.directory)
     result = node.run(*command.split(), "--config", node.config)

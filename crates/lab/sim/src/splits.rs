@@ -7,13 +7,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use keyward_hsm::testing::SeededEntropy;
 use keyward_hsm::{RootId, RootProvider};
 use keyward_model::NodeId;
 use keyward_splits::{Disk, Inquiry, Pad, Peer, Refresh, SplitError, SplitId, Splits};
 use parking_lot::Mutex;
 
 use crate::counters::Counters;
+use crate::env::SimEntropy;
 use crate::rng::{RngStream, SimRng};
 use crate::scenario::Outcome;
 
@@ -52,7 +52,7 @@ impl SimDisk {
 
     fn open(&self, seed: u64) -> Splits {
         let (content, disk) = (self.0.lock().content.clone(), Box::new(self.clone()));
-        Splits::open(content.as_deref(), disk, SeededEntropy::shared(seed), true)
+        Splits::open(content.as_deref(), disk, SimEntropy::new(seed, 0, 0, Arc::default()), true)
             .expect("a whole disk")
     }
 }

@@ -116,7 +116,7 @@ impl<'a> Operator<'a> {
                     return Ok(());
                 }
                 kms.operate("Join", &invitation, TIMEOUT, |call| {
-                    kms.cluster.join(call, &request, address, newest)
+                    kms.cluster.join(call, &request, address, newest, &[])
                 })
                 .await
                 .map(drop)

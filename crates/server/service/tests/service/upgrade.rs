@@ -71,7 +71,7 @@ async fn an_old_binary_cannot_join_and_does_not_use_up_the_invitation() {
     let request = signing_request().unwrap().1;
     let join = async |newest| {
         kms.operate("Join", &invitation, TIMEOUT, |call| {
-            kms.cluster.join(call, &request, "127.0.0.1:2".to_owned(), newest)
+            kms.cluster.join(call, &request, "127.0.0.1:2".to_owned(), newest, &[])
         })
         .await
     };
@@ -93,7 +93,7 @@ async fn an_invitation_ends_if_its_node_is_removed_while_it_joins() {
     let invitation = *kms.node().state().invitations.keys().next().unwrap();
     let request = signing_request().unwrap().1;
     let joined = kms.operate("Join", &invitation, TIMEOUT, |call| {
-        kms.cluster.join(call, &request, "127.0.0.1:2".to_owned(), RegionVersion::NEWEST)
+        kms.cluster.join(call, &request, "127.0.0.1:2".to_owned(), RegionVersion::NEWEST, &[])
     });
     let node = joined.await.unwrap().node;
     let enter = async || {
