@@ -10,7 +10,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-unlock bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -297,6 +297,10 @@ bench-beside: build $(VENV)/long-ready
 # Compare the restart of a node with a million keys with that of 0.19.0; fails if the target is missed.
 bench-restart: build $(VENV)/long-ready
 	$(PYTHON) benches/restart.py $$(tests/upgrade/build-release.sh 76fa964 release)/keyward $(RELEASE)/keyward
+
+# Compare roots that the nodes unlock with roots in files; fails if a limit is missed.
+bench-unlock: build $(VENV)/long-ready
+	$(PYTHON) benches/unlock.py $(RELEASE)/keyward
 
 # Compare KMIP with PyKMIP's server, and measure 100,000 objects; fails if a limit is missed.
 bench-kmip: build $(VENV)/long-ready

@@ -122,6 +122,12 @@ BENCHMARKS = [
         "Both releases start in turn on one data directory with a million keys, until the node is ready.",
         ["make", "bench-restart"],
     ),
+    Benchmark(
+        "unlock",
+        "Nodes that unlock each other",
+        "Two Regions of three nodes take turns, one with roots of the kind `peers`, and one with roots in files.",
+        ["make", "bench-unlock"],
+    ),
     region("churn", "A million changes", "Descriptions are replaced, and aliases and grants come and go."),
     region("budget", "A full budget", "The memory that one account adds to a node with the default budget."),
     region("nodes", "Three nodes", "CPU time of all nodes for a call, compared with a single node."),

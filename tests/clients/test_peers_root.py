@@ -293,6 +293,7 @@ def test_one_node_needs_a_choice_and_a_joining_node_gets_peers(fleet):
     assert "whoever has the disk has every key" in fleet.fails(f"{init} {public}", 2)
     assert "must not stay on a node" in fleet.fails(f"{init} --root peers", 2)
     assert "--recovery-key" in fleet.fails(f"{init} {public} --root peers", 2) and fleet.files(FIRST) == {}
+    assert "typo.pub" in fleet.fails(f"{init} {public} --root peers --recovery-key mine/typo.pub")
     certificate = fleet(f"{init} {public} --root peers --recovery-key mine/recovery.key.pub")["OperatorCert"]
     assert not clear_keys(fleet.directory / FIRST)
     fleet.start(FIRST)
@@ -300,6 +301,10 @@ def test_one_node_needs_a_choice_and_a_joining_node_gets_peers(fleet):
     fleet.env |= {"KEYWARD_ENDPOINTS": address(fleet, FIRST), "KEYWARD_CA": str(fleet.config(FIRST).parent / "ca.pem")}
     fleet.env |= {"KEYWARD_OPERATOR_CERT": certificate, "KEYWARD_OPERATOR_KEY": "mine/operator.key"}
     wait_until(lambda: fleet.run("cluster status", None).returncode == 0)
+    # A learner that is lost makes room, although it is the only holder.
+    (fleet.directory / "invitation").write_text(fleet("cluster invite")["Token"])
+    fleet(f"cluster remove {fleet(f'cluster join invitation {machine(SECOND)}')['NodeId']} --lost")
+    shutil.rmtree(fleet.directory / SECOND)
     for host in [SECOND, THIRD]:
         (fleet.directory / "invitation").write_text(fleet("cluster invite")["Token"])
         assert "weaker than the peers root" in fleet.fails(f"cluster join invitation {machine(host)} --root file", 3)

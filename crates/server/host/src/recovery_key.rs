@@ -160,7 +160,8 @@ pub fn for_new_region(
     authority: &[u8],
     rollback: &mut FileRollback,
 ) -> Result<PublicPart, Failure> {
-    if !file.exists() {
+    // A misspelt name of a public part must not become that of a new secret.
+    if !file.exists() && file.extension().is_none_or(|it| it != "pub") {
         let created = create(file, None, Some(authority))?;
         rollback.created(file);
         rollback.created(&created.public_file);

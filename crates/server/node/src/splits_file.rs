@@ -126,6 +126,28 @@ mod tests {
     use super::*;
 
     #[test]
+    fn two_files_of_the_first_format_unlock_each_other() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = |(name, slot): (usize, &str)| {
+            let (data, mut slot) =
+                (directory.path().join(name.to_string()), hex::decode(slot).unwrap());
+            slot.resize(SLOT_BYTES, 0);
+            std::fs::create_dir(&data).unwrap();
+            std::fs::write(data.join(SPLITS_FILE), slot.repeat(2)).unwrap();
+            read(&data, true).unwrap()
+        };
+        let mut both =
+            Vec::from_iter(include_str!("../tests/splits-1.txt").lines().enumerate().map(open));
+        for (owner, holder) in [(0, 1), (1, 0)] {
+            let (split, _) = both[holder].view().pairs[0].held.unwrap();
+            let pad = both[holder].release(&split, "", 0).unwrap();
+            assert!(both[owner].is_locked() && both[owner].view().sealed_pad.is_some());
+            both[owner].unlock(&pad, 0).unwrap();
+            assert!(!both[owner].is_locked());
+        }
+    }
+
+    #[test]
     fn a_write_that_is_cut_anywhere_leaves_the_old_content_or_the_new_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(SPLITS_FILE);

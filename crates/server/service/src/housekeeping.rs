@@ -38,15 +38,6 @@ impl<E: NodeEnv> Kms<E> {
         self.host.env().spawn(async move { this.run_housekeeping().await });
         let this = Arc::clone(self);
         self.host.env().spawn(async move { this.run_eviction().await });
-        if self.cluster.has_splits() {
-            let this = Arc::clone(self);
-            self.host.env().spawn(async move {
-                while !this.host.node.is_stopped() {
-                    this.cluster.keep_splits(this.serve).await;
-                    this.host.env().sleep(ROUND_INTERVAL).await;
-                }
-            });
-        }
         self.host.env().spawn(Arc::clone(&self.quotas).run_quota_requests());
         self.host.env().spawn(Arc::clone(&self.quotas).run_quota_allocator());
         self.host.env().spawn(Arc::clone(&self.links).run_region_links());
@@ -54,6 +45,17 @@ impl<E: NodeEnv> Kms<E> {
         if self.serve {
             self.host.env().spawn(Arc::clone(&self.trails).run_audit_commits());
         }
+    }
+
+    /// Keeps this node's splits in line with the members. A founder calls this once its Region knows all peers.
+    pub fn keep_splits(self: &Arc<Self>) {
+        let this = Arc::clone(self);
+        self.host.env().spawn(async move {
+            while !this.host.node.is_stopped() {
+                this.cluster.keep_splits(this.serve).await;
+                this.host.env().sleep(ROUND_INTERVAL).await;
+            }
+        });
     }
 
     /// Generates a few RSA keys in advance, on idle processors. Without this, a node begins its stock

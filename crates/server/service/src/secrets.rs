@@ -82,6 +82,10 @@ impl<E: NodeEnv> Secrets<E> {
                 only.node
             )));
         }
+        if self.host.node.members().iter().any(|it| call.state.needs_peers(it.node)) {
+            // Such a node gets a new root.
+            call.state.root_kinds.check(keyward_model::root_kinds::PEERS)?;
+        }
         let begin = Command::Secrets(Box::new(SecretsCommand::Begin { number }));
         self.host.change(call.deadline, begin).await?;
         tracing::warn!(by = %call.caller.principal, number,

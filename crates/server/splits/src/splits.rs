@@ -146,8 +146,8 @@ impl Splits {
         bytes
     }
 
-    /// Takes over the ids and addresses of all nodes that are members or are joining. Drops what is left
-    /// of machines that became neither.
+    /// Takes over the ids and addresses of all nodes that are members or are joining. Drops the splits
+    /// with all others.
     ///
     /// # Errors
     /// The disk fails.
@@ -160,7 +160,7 @@ impl Splits {
                 }
             }
             let is_known = |it: &Pair| nodes.iter().any(|(node, _)| it.peer.node == Some(*node));
-            book.pairs.retain(|it| is_known(it) || it.peer.node.is_some() && !it.is_joining);
+            book.pairs.retain(is_known);
             Ok(())
         })
     }

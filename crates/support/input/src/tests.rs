@@ -359,6 +359,8 @@ const OTHER_READERS: &[(&str, &str)] = &[
     ("server/node/src/credentials.rs", "its own files in the data directory"),
     ("server/node/src/observe.rs", "/proc"),
     ("server/node/src/setup/record.rs", "its own file in the data directory"),
+    ("server/node/src/splits_file.rs", "its own file in the data directory"),
+    ("server/node/src/unlock/lending.rs", "a socket"),
     ("server/host/src/snapshot/content.rs", "snapshots"),
     ("server/host/src/snapshot/inspect.rs", "snapshots"),
     ("tools/backup/src/snapshots.rs", "snapshots"),

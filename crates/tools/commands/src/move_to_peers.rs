@@ -45,7 +45,7 @@ pub async fn move_to_peers(client: &Client) -> Result<(), Failure> {
         );
     }
     errln!(
-        "A restore takes its root from [root] in the node's configuration, or in region.toml: name peers there"
+        "A restore takes its root from [root] in the node's configuration, or in region.toml: leave only provider = \"peers\" there"
     );
     Ok(())
 }

@@ -33,6 +33,7 @@ pub enum RootCall {
     /// Replace all roots in files and passphrases by roots that the other nodes unlock, while the Region serves
     ///
     /// The Region needs a recovery key, and all its nodes must run. If the command is interrupted, run it again.
+    /// Under the two-person rule, it asks for two approvals for each node, one at a time.
     #[command(after_help = "Example:\n  keyward root move-to-peers")]
     MoveToPeers,
     /// Accept that a node's disk opens every key, so that a root in a file no longer fails `cluster status --check`

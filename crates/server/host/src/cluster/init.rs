@@ -60,7 +60,7 @@ pub struct InitArgs {
     #[arg(long, value_name = "FILE")]
     outside_authority: Vec<PathBuf>,
     /// The public part of the recovery key, such as recovery.key.pub of `keyward cluster prepare`. If the file does
-    /// not exist, the key is created in it, and its public part in FILE.pub. It opens every snapshot: keep it offline
+    /// not exist and does not end in .pub, the key is created in it, and its public part in FILE.pub. It opens every snapshot: keep it offline
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
 }

@@ -100,7 +100,8 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
     let last = i64::try_from(found.last.0).unwrap_or(i64::MAX);
     let details = [("lostNodes", Value::Str(&expected)), ("lastEntry", Value::Int(last))];
     node.record("RecoverRegion", &details).await?;
-    let StoppedNode { log, found, .. } = node;
+    let is_locked = keyward_node::splits_file::of(&node.config)?.view().is_locked;
+    let StoppedNode { log, found, config, .. } = node;
     let done: std::io::Result<()> = RealEnv
         .blocking(move || {
             let log: &dyn Store = &log;
@@ -115,6 +116,12 @@ pub async fn recover(args: RecoverArgs, format: Format) -> Result<(), Failure> {
              directories may hold keys that this node lacks. To use their machines again, move \
              these directories aside, and join them as new nodes."
         );
+        if is_locked {
+            outln!(
+                "Until a second node has joined, unlock this one after each start: keyward root unlock {} --recovery-key FILE",
+                config.address()
+            );
+        }
     }
     Ok(())
 }

@@ -160,7 +160,8 @@ async fn with_region(
     {
         client.call(v1::RetireNodeRequest { node_id, lost: Some(true) }).await?;
         errln!(
-            "node {node_id} was removed. Its disk opens nothing, so the CA and the recovery key stay"
+            "node {node_id} was removed. Its disk opens nothing, so the CA and the recovery key stay. If somebody may have \
+             broken into it, or have run it since its loss, see \"Exposed secrets\" in docs/operate/emergencies.md"
         );
     } else if let Some(node) = lost {
         client

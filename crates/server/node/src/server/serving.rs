@@ -117,6 +117,7 @@ pub(super) async fn serve(
     if let Some(start) = start {
         start.finish(&config, &kms, &grpc_server.terminator()).await?;
     }
+    kms.keep_splits();
     tracing::info!(node = id, region = %config.node.region, listen = %config.node.listen,
         "the node is up");
     let drain_seconds = config.node.drain_seconds;

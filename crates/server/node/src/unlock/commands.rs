@@ -47,7 +47,8 @@ async fn stand_in(config: &Config) -> Result<Vec<Arc<PeersRoot>>, Failure> {
     splits_file::close(config);
     if !is_unlocked? || splits.view().roots.is_empty() {
         return Err(Failure::new(format!(
-            "nobody has unlocked this node at {} within {} s: start another member, and repeat this command",
+            "nobody has unlocked this node at {0} within {1} s: repeat this command, and meanwhile start another member, or run \
+             `keyward root unlock {0} --recovery-key FILE`",
             config.address(),
             PATIENCE.as_secs()
         )));

@@ -8,6 +8,7 @@ use keyward_state::State;
 
 use super::Cluster;
 use super::splits::peer_of;
+use super::status::STATUS_TIMEOUT;
 use crate::errors::invalid_state;
 use crate::messages::splits::{SplitRequest, SplitResponse};
 
@@ -23,7 +24,7 @@ fn exposure(answers: Answers) -> Result<(), String> {
         Ok(answer) if !answer.has_released => Ok(()),
         Ok(_) => Err(format!(
             "node {holder} has unlocked it, and has not seen it start since (`keyward audit query --event \
-             ReleaseRootPad`)"
+             ReleaseRootPad --output json`)"
         )),
         Err(why) => Err(format!("node {holder} may still unlock it ({why})")),
     })
@@ -38,9 +39,14 @@ impl<E: NodeEnv> Cluster<E> {
         members.iter().map(|it| it.node).zip(answers).collect()
     }
 
-    /// Fails if a member would have nobody to unlock it once this one has left.
+    /// Fails if a member would have nobody to unlock it once this one has left. One that is down unlocks nobody, and
+    /// must make room for its successor.
     pub(super) async fn check_holders_without(&self, node: NodeId) -> Result<(), KmsError> {
-        if !has_splits(&self.host.node.state()) {
+        let leaving = self.host.node.members().into_iter().find(|it| it.node == node);
+        let Some(leaving) = leaving.filter(|_| has_splits(&self.host.node.state())) else {
+            return Ok(());
+        };
+        if self.host.node.status_of(&leaving, STATUS_TIMEOUT * 4).await.is_none() {
             return Ok(());
         }
         let answers = self.ask_all_but(node, SplitRequest::Examine(node)).await;

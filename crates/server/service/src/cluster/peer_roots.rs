@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use keyward_hsm::{RootId, RootKind, RootProvider};
+use keyward_hsm::{HsmError, ROOTS_MAX, RootId, RootKind, RootProvider};
 use keyward_model::KmsError;
 use keyward_model::root_kinds::{FILE, PEERS};
 use keyward_raft::{Member, NodeEnv};
@@ -67,6 +67,9 @@ impl<E: NodeEnv> Cluster<E> {
     pub(super) async fn add_peer_root(&self) -> Result<Arc<dyn RootProvider>, String> {
         let _owner = self.splits.owner.lock().await;
         let (state, members) = (self.host.node.state(), self.other_members());
+        if self.roots.list().len() >= ROOTS_MAX {
+            return Err(HsmError::TooManyRoots { roots_max: ROOTS_MAX }.to_string());
+        }
         if members.is_empty() && state.recovery_key.is_none() {
             return Err("no other node and no recovery key could unlock this node".to_owned());
         }
@@ -93,13 +96,22 @@ impl<E: NodeEnv> Cluster<E> {
 
     /// Takes the next step of replacing an outdated root.
     pub(super) async fn replace_peer_root(&self) -> Result<(), KmsError> {
-        let Some(view) = self.split_view().filter(|it| !it.roots.is_empty()) else { return Ok(()) };
+        let Some(view) = self.split_view() else { return Ok(()) };
         let (state, recorded) = (self.host.node.state(), self.recorded_peer_roots());
-        let outdated = Vec::from_iter(recorded.iter().filter(|it| is_outdated(it, &state, &view)));
+        // A node that runs on another root may still be unlocked.
+        let is_due = |root: &&RootId| match view.roots.is_empty() {
+            true => state.disks.distrusted_roots.contains(*root),
+            false => is_outdated(root, &state, &view),
+        };
+        let outdated = Vec::from_iter(recorded.iter().filter(is_due));
         if outdated.is_empty() || state.is_paused() || !state.has_admitted(self.host.node.id()) {
             return Ok(());
         }
-        if recorded.len() == 1 {
+        let can_add = !view.roots.is_empty()
+            && state.root_kinds.check(PEERS).is_ok()
+            && (state.recovery_key.is_some() || !self.other_members().is_empty());
+        // Otherwise the node does without this root, if it has another one.
+        if recorded.len() == 1 && can_add {
             let added = self.add_peer_root().await.map_err(invalid_state)?;
             return self.use_new_root(added).await.map(drop);
         }

@@ -54,6 +54,8 @@ pub(super) struct OwnSplits {
     pub(super) exchanges: parking_lot::Mutex<BTreeMap<NodeId, Exchange>>,
     /// Locked while this node refreshes its splits, or changes which roots they cover.
     pub(super) owner: tokio::sync::Mutex<()>,
+    /// When the replacement of a root has last failed.
+    replacement_failed: parking_lot::Mutex<Option<Duration>>,
 }
 
 pub(super) fn peer_of(member: &Member) -> Peer {
@@ -66,7 +68,7 @@ impl<E: NodeEnv> Cluster<E> {
         self.splits.parts.get_or_init(|| (splits, unlocker));
     }
 
-    pub(crate) fn has_splits(&self) -> bool {
+    pub(super) fn has_splits(&self) -> bool {
         self.splits.parts.get().is_some()
     }
 
@@ -223,8 +225,20 @@ impl<E: NodeEnv> Cluster<E> {
             join_all(self.other_members().iter().map(|it| self.exchange_if_due(it))).await;
         }
         drop(owner);
-        if is_current && serves {
-            results.push(self.replace_peer_root().await.map_err(|it| it.message.to_string()));
+        let is_due = self
+            .splits
+            .replacement_failed
+            .lock()
+            .is_none_or(|at| self.host.boot_now() >= at + CHECK_INTERVAL);
+        if is_current
+            && serves
+            && is_due
+            && let Err(error) = self.replace_peer_root().await
+        {
+            let earlier = self.splits.replacement_failed.lock().replace(self.host.boot_now());
+            if earlier.is_none_or(|at| self.host.boot_now() > at + 4 * CHECK_INTERVAL) {
+                tracing::warn!(%error, "cannot replace this node's root yet; trying again");
+            }
         }
         for why in results.into_iter().filter_map(Result::err) {
             tracing::debug!(%why, "cannot update the splits; trying again");
@@ -242,7 +256,7 @@ impl<E: NodeEnv> Cluster<E> {
             let node = peer.and_then(|it| it.node).map(|it| it.to_string());
             let mut details =
                 vec![("count", Value::Int(count.into())), ("lastTime", Value::Int(last_ms))];
-            details.extend(node.as_deref().map(|it| ("nodeId", Value::Str(it))));
+            details.extend(node.as_deref().map(|it| ("unlockedNodeId", Value::Str(it))));
             details.extend(peer.map(|it| ("address", Value::Str(&it.address))));
             let recorded =
                 self.host.audit.required_event(self.host.env(), name, "", &details).await;
@@ -262,7 +276,11 @@ impl<E: NodeEnv> Cluster<E> {
         }
         let mut nodes =
             Vec::from_iter(self.other_members().into_iter().map(|it| (it.node, it.address)));
-        for invited in state.invitations.values().filter(|it| !state.has_admitted(it.node)) {
+        // Nobody refreshes the split with a machine that has never entered, so it ends with its invitation.
+        let now = self.host.now();
+        for invited in
+            state.invitations.values().filter(|it| !state.has_admitted(it.node) && now < it.expires)
+        {
             let own = view.with_node(invited.node).map(|it| it.peer.address.clone());
             nodes.extend(invited.used_by_address.clone().or(own).map(|it| (invited.node, it)));
         }

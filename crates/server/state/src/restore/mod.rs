@@ -285,8 +285,15 @@ impl Tx<'_, State> {
 
     /// Makes the new node's roots the only roots of the Region.
     fn replace_roots(&mut self, plan: &RestorePlan) -> Result<(), KmsError> {
+        let disks = &self.state.disks;
+        let were_fresh = self.state.roots.values().all(|root| disks.fresh.contains(&root.node));
         for id in &plan.roots {
-            self.cluster().add_root(Root { id: id.clone(), node: plan.node });
+            let root = Root { id: id.clone(), node: plan.node };
+            match were_fresh {
+                true => self.cluster().add_root(root),
+                // The machine may still have the root and the data of a former node.
+                false => self.cluster().put_root(root),
+            }
         }
         let ids: Vec<DomainKeyId> = self.state.domain_keys.keys().copied().collect();
         for id in ids {

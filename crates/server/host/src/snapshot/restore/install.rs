@@ -118,10 +118,10 @@ async fn fill_stores(
 }
 
 /// Returns the content of the node's key file. Until an upgrade is finalized, the node must be able to
-/// go back to a binary that reads no sealed key.
+/// go back to a binary that reads no sealed key, unless that could not open its root either.
 async fn key_file(plan: &Plan, offline_hsm: &OfflineHsm) -> Result<Zeroizing<String>, Failure> {
     let key = &plan.first.private_key;
-    if plan.result.version() < RegionVersion::SEALED_NODE_KEYS {
+    if plan.result.version() < RegionVersion::SEALED_NODE_KEYS && !plan.is_locked() {
         return Ok(pem::encode("PRIVATE KEY", key));
     }
     SealedKey::new(&offline_hsm.hsm, &offline_hsm.own, key).await?.to_text().map(Zeroizing::new)

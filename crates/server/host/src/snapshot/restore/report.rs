@@ -274,7 +274,11 @@ impl Report<'_> {
   3. When you are done, stop it, and delete its files."
             );
         }
-        if result.version() < keyward_state::RegionVersion::SEALED_NODE_KEYS {
+        if result.version() < keyward_state::RegionVersion::PEER_ROOTS && self.plan.is_locked() {
+            outln!(
+                "\nThe backup is of an earlier release. Before you add nodes, run `keyward cluster upgrade finalize`."
+            );
+        } else if result.version() < keyward_state::RegionVersion::SEALED_NODE_KEYS {
             outln!(
                 "\nThe backup is of an earlier release, so this node's TLS key is not sealed yet. Once \
                  the node runs, seal it with `keyward cluster upgrade finalize`."
