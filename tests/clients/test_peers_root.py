@@ -3,6 +3,7 @@
 import itertools
 import shutil
 import time
+from datetime import datetime
 
 import boto3
 import pytest
@@ -71,6 +72,22 @@ def test_any_two_nodes_start_after_a_power_cut_and_one_says_whom_it_waits_for(fl
         fleet.start(last)
         fleet.until_whole(3)
     assert all(address(fleet, host) in events(fleet, "ReleaseRootPad") for host in HOSTS)
+
+
+def test_nodes_unlock_each_other_with_expired_certificates(fleet):
+    fleet.found(HOSTS, "", "tls.certificate_seconds = 10\n")
+    decrypts = new_ciphertext(fleet)
+
+    def ends():
+        return [datetime.fromisoformat(it["CertificateUntil"]).timestamp() for it in status(fleet)]
+
+    wait_until(lambda: max(ends()) < time.time() + 11)
+    fleet.stop(*HOSTS)
+    time.sleep(12)
+    for host in [SECOND, THIRD]:
+        fleet.start(host)
+    until_ready(fleet, SECOND, THIRD)
+    assert decrypts()
 
 
 def test_a_founding_survives_crashes(fleet):
@@ -166,7 +183,7 @@ def test_replacing_lost_nodes_touches_no_client(fleet, replacements):
     session = boto3.Session(access["AccessKeyId"], access["SecretAccessKey"], region_name=REGION)
     kms = {it: session.client("kms", endpoint_url=f"https://{it}:{fleet.port + 1}", verify=str(ca)) for it in HOSTS}
     blob = kms[FIRST].encrypt(KeyId=key, Plaintext=b"kept")["CiphertextBlob"]
-    fleet.operator(f"kmip certificate replace --names {','.join(HOSTS)} --ca-out kmip-ca.pem")
+    assert set(HOSTS) <= set(fleet.operator("kmip certificate show")["Names"])
     fleet(f"kmip client add storage --key-id {key} --out kmip", **app)
     files = [str(fleet.directory / "kmip" / it) for it in ["client.pem", "client.key", "ca.pem"]]
 

@@ -73,6 +73,13 @@ def test_no_single_disk_opens_a_key(fleet):
 
     # The front has the store, and the job's credentials.
     assert len(clear_keys(fleet.directory / "front")) == 1
+    job = fleet.directory / "front/var/lib/keyward-backup"
+    as_job = {"KEYWARD_ENDPOINTS": fleet.variables()["KEYWARD_ENDPOINTS"], "KEYWARD_CA": f"{job}/ca.pem"}
+    as_job |= {"KEYWARD_CERT": f"{job}/backup.pem", "KEYWARD_KEY": f"{job}/backup.key"}
+    [ciphertext] = fleet.directory.glob("????????-????-*")
+    fleet("recovery-key create thief.key", **as_job)
+    for line in [f"key decrypt {ciphertext}", "cluster invite", "recovery-key set thief.key.pub"]:
+        assert "AccessDenied" in fleet.run(line, 3, **as_job).stderr
     secret = max((fleet.region / "recovery.key").read_text().split(), key=len)
     files = [it for name in [*HOSTS, "front", "store"] for it in (fleet.directory / name).rglob("*") if it.is_file()]
     assert len(files) > 30 and not [

@@ -135,11 +135,9 @@ impl RestoreArgs {
         (self.node.config, self.has_kit) = (config, true);
     }
 
-    /// Chooses the root of a node without a configuration: a file, unless the Region had roots of the kind `peers`.
-    fn with_default_root(&self, is_split: bool) -> Self {
+    fn with_default_root(&self, root: Option<PlainRoot>) -> Self {
         let mut args = self.clone();
-        args.node.default_root =
-            Some(if is_split && !self.rehearsal { PlainRoot::Peers } else { PlainRoot::File });
+        args.node.default_root = root;
         args
     }
 
@@ -171,8 +169,14 @@ pub async fn restore(
     args: &RestoreArgs,
     store: Option<&StoreContents>,
 ) -> Result<Restored, Failure> {
-    let is_split = args.header()?.roots.iter().any(|it| RootKind::Peers.is_of(&it.root));
-    let args = &args.with_default_root(is_split);
+    let roots = args.header()?.roots;
+    let has = |kind: RootKind| roots.iter().any(|it| kind.is_of(&it.root));
+    // A node without a configuration gets a root like those of its Region, or the operator must choose.
+    let args = &args.with_default_root(match has(RootKind::Peers) {
+        _ if args.rehearsal => Some(PlainRoot::File),
+        true => Some(PlainRoot::Peers),
+        false => has(RootKind::File).then_some(PlainRoot::File),
+    });
     let (plan, offline_hsm) = Plan::make(connect, args, store).await?;
     let report = format.map(|format| Report { format, args, store, plan: &plan });
     report.iter().for_each(Report::print_plan);

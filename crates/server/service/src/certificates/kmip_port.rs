@@ -128,11 +128,14 @@ impl<E: NodeEnv> Certificates<E> {
         self.kmip_certificate(&OperatorCall { state, ..call })
     }
 
+    /// Adds the hosts of the members, and of the nodes that are entering, as a founder's peers are at first.
     fn with_members(&self, names: &[String]) -> Vec<String> {
-        let (members, mut names) = (self.host.node.members(), names.to_vec());
-        for host in members
-            .iter()
-            .filter_map(|it| host_of(&it.address).ok())
+        let (members, state, mut names) =
+            (self.host.node.members(), self.host.node.state(), names.to_vec());
+        let invited = state.invitations.values().filter(|it| !state.has_admitted(it.node));
+        for host in (members.iter().map(|it| &it.address))
+            .chain(invited.filter_map(|it| it.used_by_address.as_ref()))
+            .filter_map(|address| host_of(address).ok())
             .chain(["localhost", "127.0.0.1"])
         {
             if names.iter().all(|known| known != host) {

@@ -13,6 +13,7 @@ use keyward_terminal::Failure;
 
 use super::sources::{data_directory, read_directory};
 use super::{RestoreArgs, target};
+use crate::cluster::config_file::PlainRoot;
 use crate::snapshot::offline_hsm::OfflineHsm;
 use crate::snapshot::restore_error::io_error;
 
@@ -27,7 +28,8 @@ pub async fn snapshot_newest_directory(args: &RestoreArgs, file: &Path) -> Resul
             ),
         ));
     }
-    let args = &args.with_default_root(false);
+    // Only the restore of the snapshot creates a root.
+    let args = &args.with_default_root(Some(PlainRoot::File));
     let mut states: Vec<(PathBuf, State)> = Vec::new();
     for directory in args.tombstones.iter().map(|source| data_directory(source)) {
         let (path, region_id) = (directory.clone(), states.first().map(|it| it.1.region_id()));
