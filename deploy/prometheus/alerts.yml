@@ -202,8 +202,8 @@ groups:
       severity: warning
     annotations:
       summary: '{{ $value }} roots of {{ $labels.kms_region }} are of a kind that it should not have'
-      description: Each root opens every key. Replace these roots with `keyward root rotate`, or admit their kind
-        with `keyward root admit`.
+      description: Each root opens every key. Replace these roots with `keyward root move-to-peers` or `keyward
+        root rotate`, or admit their kind with `keyward root admit`.
       manual: operate/roots.md#admit-only-some-kinds
   - alert: KeywardAllRootsFailing
     expr: keyward_root_grace_remaining_seconds and on (kms_region, instance) min by (kms_region, instance) (keyward_root_failing)

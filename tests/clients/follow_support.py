@@ -58,7 +58,7 @@ class Protected(Site):
         with reserve_ports() as ports:
             machines, name = Machines(self.regions.binary, self.directory, ports.getsockname()[1] + 1), next(NUMBERS)
             command = f"snapshot restore {snapshot}" if snapshot else f"backup restore --from {store or self.job.store}"
-            command += f" --recovery-key {self.recovery_key} {machines.machine(f'new-{name}')} {options}"
+            command += f" --recovery-key {self.recovery_key} {machines.first_machine(f'new-{name}')} {options}"
             report = machines.nobody(command)
             with (self.directory / f"new-{name}/keyward.toml").open("a") as config:
                 config.write(settings)

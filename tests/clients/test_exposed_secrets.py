@@ -431,7 +431,7 @@ def test_a_merge_does_not_undo_a_replacement(site):
     exposed = eu("cluster ca")
     eu.fails("secrets replace --yes", status=FAILED)
     eu.stop()
-    eu = restore(site, "new", f"{site.machine('new')} --merge eu/data --roots-of eu/keyward.toml")
+    eu = restore(site, "new", f"{site.first_machine('new')} --merge eu/data --roots-of eu/keyward.toml")
     assert status(eu)["State"] == "incomplete"
     wait_until(lambda: steps(eu) == ["RecoveryKey", "Snapshot"])
     assert eu("cluster ca") != exposed
@@ -442,6 +442,7 @@ def test_a_restore_onto_a_former_address_logs_no_wrong_address(site):
     back_up(eu)
     eu.stop()
     address = eu.env["KEYWARD_ENDPOINTS"]
-    restore(site, "new", f"--config new/keyward.toml --data new/data --address {address} --listen {address}")
+    files = "--config new/keyward.toml --data new/data --operator-out new"
+    restore(site, "new", f"{files} --address {address} --listen {address}")
     time.sleep(SEVERAL_ROUNDS_SECONDS)
     assert "leads elsewhere" not in (site.data / "new.log").read_text()

@@ -98,7 +98,7 @@ def test_only_admitted_kinds_of_root_are_added_and_members_keep_their_keys(regio
     assert not (tmp_path / "refused.key").exists()
     invitation, new = region.operator("cluster", "invite")["Token"], Node(region, 4)
     files = ["--config", new.config, "--data", new.directory / "data", "--address", new.address]
-    join = [region.binary, "cluster", "join", *files]
+    join = [region.binary, "cluster", "join", "--root=file", *files]
     refused = subprocess.run(join, input=invitation, capture_output=True, text=True, check=False)
     assert "admits no root of the kind file" in refused.stderr and not (new.directory / "root.key").exists()
     region.operator("cluster", "rotate-domain-key")

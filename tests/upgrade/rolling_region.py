@@ -37,6 +37,8 @@ class Binary:
         self.name, self.path = name, path
         # The developer's variables could name another Region.
         self.env = without_settings()
+        # These nodes restart alone, and the release has neither another default nor the option.
+        self.file_root = ["--root=file"] if name == "new" else []
 
     def run(self, *arguments, stdin=""):
         command = [self.path, *map(str, arguments)]
@@ -131,7 +133,7 @@ class Region:
     def set_up(self, binary, size):
         first = self.add_machine()
         options = ["--region", self.name, "--operator-out", self.directory, *first.setup_options()]
-        first.id = binary.succeeds("cluster", "init", *options)["NodeId"]
+        first.id = binary.succeeds("cluster", "init", *options, *binary.file_root)["NodeId"]
         self.ca = self.directory / "ca.pem"
         self.ca.write_bytes((first.directory / "ca.pem").read_bytes())
         self.operator = Identity.read(self.directory / "operator")
@@ -158,7 +160,7 @@ class Region:
         return self.operate(binary, "cluster", "invite")
 
     def join(self, binary, node, invitation):
-        binary.succeeds("cluster", "join", *node.setup_options(), stdin=invitation["Token"])
+        binary.succeeds("cluster", "join", *node.setup_options(), *binary.file_root, stdin=invitation["Token"])
         node.id = invitation["NodeId"]
         node.enable_aws()
         node.start(binary)

@@ -94,7 +94,7 @@ class Objects:
 
     def initialize(self, node: Node, root: str) -> None:
         self.configure(node, root)
-        node("cluster", "init", "--config", node.config, "--region", node.region)
+        node("cluster", "init", "--config", node.config, "--region", node.region, "--operator-out", node.directory)
         node.start()
         kinds = ["--kind", "administrator", "--kind", "user"]
         node("principal", "create", user(f"admin-{node.region}"), *kinds, "--out", f"{node.region}/admin")

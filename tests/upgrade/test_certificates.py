@@ -67,7 +67,7 @@ def configure(node):
 
 def initialize(node):
     configure(node)
-    node("cluster", "init", "--config", node.config, "--region", node.region)
+    node("cluster", "init", "--config", node.config, "--region", node.region, "--operator-out", node.directory)
     node.start()
     create_caller(node, "admin")
 

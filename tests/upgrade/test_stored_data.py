@@ -245,7 +245,7 @@ def test_a_new_node_receives_the_contents(old, commit):
     old.open()
     old.link()
     new = old.further_node(REGION, "new")
-    place = ["--address", new.address, "--listen", new.address, "--data", new.directory / "data"]
+    place = ["--address", new.address, "--listen", new.address, "--data", new.directory / "data", "--root=file"]
     new("cluster", "join", "--config", new.config, *place, stdin=old.eu("cluster", "invite")["Token"])
     new.start()
     wait_until(lambda: new("region", "status")["Admitted"])

@@ -159,10 +159,10 @@ impl Run {
         self.machine(node).recorded.push(root.identity().clone());
         let members = Vec::from_iter(self.members.iter().copied());
         let addresses = Vec::from_iter(members.iter().map(|it| self.peer(*it).address));
-        let pad = self.on(node, |it| it.offer_for_joining(&addresses)).expect("a pad");
+        let pads = self.on(node, |it| it.offer_for_joining(&addresses)).expect("a pad");
         // The machine tries one member after the other.
         for member in members {
-            self.send((node, member), 0, Body::Joining(pad.clone()));
+            self.send((node, member), 0, Body::Joining(pads[&self.peer(member).address].clone()));
         }
         self.members.insert(node);
     }

@@ -1,5 +1,6 @@
 //! What a node does for its own roots.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use keyward_env::Entropy;
@@ -91,6 +92,7 @@ impl Splits {
         let root = PeersRoot::generate(Arc::clone(&self.entropy), self.allow_unlocked);
         let root = Arc::new(root.map_err(|error| SplitError::Failed(error.to_string()))?);
         self.roots.push(Arc::clone(&root));
+        self.joining_pads.clear();
         Ok(root)
     }
 
@@ -137,28 +139,23 @@ impl Splits {
         })
     }
 
-    /// Returns the pad that goes with an invitation. Any of these members may get it.
+    /// Returns the pads that go with an invitation, by address. The member that takes the call stores its own.
     ///
     /// # Errors
     /// This node is locked, or the disk fails.
-    pub fn offer_for_joining(&mut self, members: &[String]) -> Result<Pad, SplitError> {
-        let (mask, pad) = match self.joining_pad.clone() {
-            None => self.split()?,
-            Some(pad) => match self.book.masks().find(|it| it.id == pad.id) {
-                Some(mask) => (mask.clone(), pad),
-                None => self.split()?,
-            },
-        };
-        let earlier = self.unlocked_by;
-        self.change(|book| {
-            for address in members {
-                let masks = &mut book.pair(&Peer { node: None, address: address.clone() })?.masks;
-                masks.retain(|it| Some(it.id) == earlier);
-                masks.push(mask.clone());
+    pub fn offer_for_joining(
+        &mut self,
+        members: &[String],
+    ) -> Result<BTreeMap<String, Pad>, SplitError> {
+        // An earlier attempt may have reached a member, so its pad stays.
+        for address in members {
+            if !self.joining_pads.contains_key(address) {
+                let pad =
+                    self.offer(&Peer { node: None, address: address.clone() }, self.unlocked_by)?;
+                self.joining_pads.insert(address.clone(), pad);
             }
-            Ok(())
-        })?;
-        Ok(self.joining_pad.insert(pad).clone())
+        }
+        Ok(self.joining_pads.clone())
     }
 
     /// Opens this node's roots with a pad.

@@ -64,7 +64,7 @@ pub struct Splits {
     /// The split that has unlocked this node.
     pub(crate) unlocked_by: Option<SplitId>,
     /// What this process sends with an invitation.
-    pub(crate) joining_pad: Option<Pad>,
+    pub(crate) joining_pads: BTreeMap<String, Pad>,
     /// The ticket of each owner's last inquiry.
     pub(crate) tickets: BTreeMap<Peer, Ticket>,
 }
@@ -119,7 +119,7 @@ impl Splits {
             allow_unlocked,
             roots: Vec::new(),
             unlocked_by: None,
-            joining_pad: None,
+            joining_pads: BTreeMap::new(),
             tickets: BTreeMap::new(),
         })
     }
@@ -204,7 +204,7 @@ impl Splits {
             *book = Book { unrecorded: std::mem::take(&mut book.unrecorded), ..Book::default() };
             Ok(())
         })?;
-        (self.roots, self.joining_pad) = (Vec::new(), None);
+        (self.roots, self.joining_pads) = Default::default();
         Ok(())
     }
 

@@ -10,7 +10,7 @@ use keyward_audit::Value;
 use keyward_hsm::RootProvider;
 use keyward_model::{ErrorCode, KmsError, NodeId};
 use keyward_raft::{BoxFuture, Member, NodeEnv};
-use keyward_splits::{Peer, Release, SharedSplits, SplitError, Splits, View, decode};
+use keyward_splits::{Pad, Peer, Release, SharedSplits, SplitError, Splits, View, decode};
 use keyward_state::{InvitationId, RegionVersion, State};
 
 use super::Cluster;
@@ -156,7 +156,13 @@ impl<E: NodeEnv> Cluster<E> {
         if pad.is_empty() || state.has_admitted(invitation.node) {
             return Ok(());
         }
-        let pad = decode(pad).map_err(|error| KmsError::validation(error.to_string()))?;
+        let mut pads: BTreeMap<String, Pad> =
+            decode(pad).map_err(|error| KmsError::validation(error.to_string()))?;
+        let own = self.host.node.members().into_iter().find(|it| it.node == self.host.node.id());
+        let pad = own.and_then(|it| pads.remove(&it.address)).ok_or_else(|| {
+            let why = "the invitation does not name this member's address: ask for a new one";
+            KmsError::new(ErrorCode::DependencyTimeoutException, why)
+        })?;
         let owner = Peer { node: Some(invitation.node), address: address.to_owned() };
         self.change_splits(move |it| it.hold_for_joining(&owner, pad)).await.map_err(|why| {
             let why = format!("this member cannot store its half of the new node's root: {why}");
