@@ -280,7 +280,9 @@ impl Run {
         match (&view.roots[..], recorded.len()) {
             ([_], 1) => drop(self.on(node, Splits::add_root)),
             ([old, new], 1) if *old.identity() == recorded[0] => {
-                recorded.extend(has_all.then(|| new.identity().clone()));
+                if has_all && self.on(node, Splits::erase_partial_masks).is_some() {
+                    self.machine(node).recorded.push(new.identity().clone());
+                }
             }
             ([_, _], _) => {
                 recorded.drain(..recorded.len() - 1);
@@ -340,15 +342,12 @@ impl Run {
         outcome.trace_hash = (outcome.trace_hash ^ self.serial).wrapping_mul(0x100_0000_01b3);
     }
 
+    /// Looks at the memory and at the disk, which differ after a failed write.
     fn knows(&self, node: NodeId, other: NodeId) -> bool {
-        self.machines[&node]
-            .disk
-            .copy()
-            .open(0)
-            .view()
-            .pairs
-            .iter()
-            .any(|it| it.peer.node == Some(other))
+        let machine = &self.machines[&node];
+        let has_it = |splits: &Splits| splits.view().with_node(other).is_some();
+        has_it(&machine.disk.copy().open(0))
+            && machine.process.as_ref().is_none_or(|it| has_it(&it.splits))
     }
 
     /// Cuts the power of all nodes, and starts only two that have exchanged a split.

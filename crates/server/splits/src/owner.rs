@@ -113,6 +113,23 @@ impl Splits {
         Ok(())
     }
 
+    /// Erases the masks that lack an open root, such as those for a removed node. Call it before a new root is
+    /// recorded: a node that was unlocked without that root would lose it at its next refresh.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn erase_partial_masks(&mut self) -> Result<(), SplitError> {
+        let roots = self.roots.clone();
+        let is_whole = |mask: &Mask| {
+            roots.iter().all(|root| mask.halves.iter().any(|it| it.0 == *root.identity()))
+        };
+        self.change(|book| {
+            book.pairs.iter_mut().for_each(|pair| pair.masks.retain(is_whole));
+            book.recovery.take_if(|it| !is_whole(&it.mask));
+            Ok(())
+        })
+    }
+
     /// Stores a new mask beside the one for the pad that the holder has, and returns the new pad.
     ///
     /// # Errors

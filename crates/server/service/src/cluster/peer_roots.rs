@@ -8,7 +8,7 @@ use keyward_hsm::{HsmError, ROOTS_MAX, RootId, RootKind, RootProvider};
 use keyward_model::KmsError;
 use keyward_model::root_kinds::{FILE, PEERS};
 use keyward_raft::{Member, NodeEnv};
-use keyward_splits::View;
+use keyward_splits::{Splits, View};
 use keyward_state::{Command, Purpose, RegionVersion, State};
 
 use super::Cluster;
@@ -91,6 +91,7 @@ impl<E: NodeEnv> Cluster<E> {
                 format!("node {node} has not stored its half of the new root: {why}")
             })?;
         }
+        self.change_splits(Splits::erase_partial_masks).await?;
         self.roots.add(SPEC.to_owned(), Vec::new()).await
     }
 
