@@ -1,13 +1,14 @@
 """A copy of one disk opens nothing (docs/operate/roots.md), by any command or port."""
 
 import concurrent.futures
+import re
 import shutil
 
 import pytest
 from node_keys import clear_keys
 from peers_support import RECOVERY_KEY, copy_disk, events, member, new_ciphertext, refusal, until_locked, until_ready
-from setup_support import HOSTS, open_fleet
-from support import wait_until
+from setup_support import HOSTS, Fleet, open_fleet
+from support import REGION, ROOT, wait_until
 
 FIRST, SECOND, THIRD = HOSTS
 
@@ -49,7 +50,31 @@ def attempts(fleet, config, number):
         f"backup rehearse --from {fleet.store} --config {config}",
         f"snapshot verify snapshot --config {config}",
         f"cluster recover-operator --config {config} --out stolen-{number}",
+        f"snapshot restore snapshot {target} --root file --allow-running-region --roots-of {config}",
     ]
+
+
+def other_commands(config, lost):
+    """Returns the remaining commands that take a node's files."""
+    return [
+        f"audit query --config {config}",
+        f"config check --config {config}",
+        f"cluster resume --config {config} --yes",
+        f"cluster init --config {config} --region {REGION} --operator-out {config.parent}",
+        f"cluster join --config {config} invitation",
+        f"cluster readdress --config {config} {' '.join(f'{it}=127.0.3.{it}:1' for it in lost)}",
+        f"cluster recover --config {config} --lost {','.join(map(str, lost))}",
+    ]
+
+
+def test_each_command_that_takes_the_files_of_a_node_is_tried(binary, tmp_path):
+    """All other commands call a port, and need a private key for that."""
+    surface = (ROOT / "tests/surface/commands.txt").read_text()
+    listed = set(re.findall(r"^keyward (?!dev)([a-z -]+?) --(?:config|data|roots-of|merge)=", surface, re.MULTILINE))
+    lines = attempts(Fleet(binary, tmp_path, 0), tmp_path, 1) + other_commands(tmp_path, [])
+    tried = {" ".join(it.split()[:2]) for it in lines}
+    # Further tests run `server`. `audit tail` prints what `audit query` does, and never ends.
+    assert listed == tried | {"server", "audit tail"}
 
 
 def test_no_single_disk_opens_a_key(fleet):
@@ -68,6 +93,10 @@ def test_no_single_disk_opens_a_key(fleet):
         for result in [it for results in pool.map(try_all, range(3)) for it in results]:
             assert result.returncode == 1 and "no root could be opened" in result.stderr + result.stdout, result.args
 
+    stolen = configs[THIRD].parent
+    as_node = {"KEYWARD_OPERATOR_CERT": f"{stolen}/node.pem", "KEYWARD_OPERATOR_KEY": f"{stolen}/node.key"}
+    assert "node.key" in fleet.run("cluster status", None, **fleet.variables() | as_node).stderr
+
     # The same commands work with the recovery key, so they have failed for the lack of one.
     fleet(f"{attempts(fleet, configs[FIRST], 9)[1]} --merge {configs[FIRST].parent}/data {RECOVERY_KEY} --dry-run")
 
@@ -85,6 +114,33 @@ def test_no_single_disk_opens_a_key(fleet):
     assert len(files) > 30 and not [
         it for it in files if it.name.endswith((".key", ".pub")) and secret in it.read_text()
     ]
+
+
+def test_a_thief_who_makes_a_disk_the_only_member_gets_no_key(fleet):
+    lost = [member(fleet, it)["Node"] for it in (FIRST, SECOND)]
+    (fleet.directory / "invitation").write_text(fleet.operator("cluster invite")["Token"])
+    fleet.stop(*HOSTS)
+    config = copy_disk(fleet, THIRD, "copy")
+    for line in other_commands(config, lost):
+        result = fleet.run(line, None)
+        # Status 2 would be a mistake in this test.
+        assert result.returncode != 2 and "PRIVATE KEY" not in result.stdout, result.stderr
+    assert not clear_keys(config.parent)
+    fleet.spawn(THIRD, "server", "--config", config)
+    until_locked(fleet, THIRD)
+
+
+def test_the_bootstrap_secret_on_a_disk_admits_no_machine(fleet):
+    """The thief empties the data directory, and answers at the node's address."""
+    fleet.stop(THIRD)
+    config = copy_disk(fleet, THIRD, "copy")
+    shutil.rmtree(config.parent / "data")
+    for name in ["node.key", "node.pem"]:
+        (config.parent / name).unlink()
+    config.write_text(config.read_text().replace("await_operator = true", "await_operator = false"))
+    fleet.spawn(THIRD, "server", "--config", config)
+    wait_until(lambda: "waiting for an invitation, because the Region exists" in fleet.readiness(THIRD))
+    assert len(fleet.operator("cluster status")["Nodes"]) == len(HOSTS)
 
 
 def test_a_current_disk_gets_no_pad_at_another_address_nor_an_old_one_at_its_own(fleet):
