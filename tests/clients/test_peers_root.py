@@ -74,6 +74,30 @@ def test_any_two_nodes_start_after_a_power_cut_and_one_says_whom_it_waits_for(fl
     assert all(address(fleet, host) in events(fleet, "ReleaseRootPad") for host in HOSTS)
 
 
+def test_a_running_node_repairs_its_splits(fleet):
+    def is_repaired(damaged):
+        """The node writes the second half of the file last."""
+        content = splits.read_bytes() if splits.exists() else b""
+        first, second = content[: len(old) // 2], content[len(old) // 2 :]
+        return first == second and any(first[16:18]) and content != damaged
+
+    fleet.found(HOSTS, "")
+    decrypts, splits = new_ciphertext(fleet), data(fleet, FIRST) / "splits"
+    old = splits.read_bytes()
+    for is_deleted, content in [(True, None), (False, b"x"), (True, old)]:
+        if is_deleted:
+            splits.unlink()
+        if content:
+            splits.write_bytes(content)
+        wait_until(lambda content=content: is_repaired(content))
+        fleet.stop(*fleet.processes)
+        fleet.start(FIRST)
+        fleet.start(SECOND)
+        until_ready(fleet, FIRST, SECOND)
+        assert decrypts()
+        wait_until(lambda: splits.read_bytes() != old)
+
+
 def test_nodes_unlock_each_other_with_expired_certificates(fleet):
     fleet.found(HOSTS, "", "tls.certificate_seconds = 10\n")
     decrypts = new_ciphertext(fleet)

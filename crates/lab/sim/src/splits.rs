@@ -40,6 +40,10 @@ impl Disk for SimDisk {
         }
         failure.map_or(Ok(()), |_| Err("the disk failed".to_owned()))
     }
+
+    fn has(&self, content: &[u8]) -> bool {
+        self.0.lock().content.as_deref() == Some(content)
+    }
 }
 
 impl SimDisk {

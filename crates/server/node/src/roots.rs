@@ -215,7 +215,7 @@ fn open_split(
     {
         true => Failure::new("no other node has unlocked it yet"),
         false => {
-            Failure::new(format!("the file {SPLITS_FILE} in the data directory has no half of it"))
+            Failure::new(format!("the file {SPLITS_FILE} in the data directory is missing, or has no half of it. Unless the node has another root, replace the node"))
         }
     })?;
     Ok(OpenedRoot { provider: Arc::<PeersRoot>::clone(root), shamir: None, needs: None })

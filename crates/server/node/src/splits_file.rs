@@ -4,9 +4,9 @@
 //! is whole after a power cut. A slot has a format, a length, the content and its SHA-256.
 
 use std::collections::BTreeMap;
-use std::fs::{File, OpenOptions};
+use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::FileExt;
+use std::os::unix::fs::{FileExt, MetadataExt};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -49,10 +49,17 @@ fn slot_of(content: &[u8]) -> io::Result<Zeroizing<Vec<u8>>> {
 
 impl SplitsFile {
     fn write(&mut self, content: &[u8]) -> io::Result<()> {
+        // Somebody may have deleted or replaced the file.
+        let inode = |it: io::Result<Metadata>| it.ok().map(|it| (it.dev(), it.ino()));
         let file = match &self.file {
-            Some(file) => file,
-            None => self.file.insert(self.open()?),
+            Some(file) if inode(file.metadata()) == inode(self.path.metadata()) => file,
+            Some(_) => self.file.insert(self.open()?),
+            None => {
+                self.path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
+                self.file.insert(self.open()?)
+            }
         };
+        file.set_len(2 * SLOT_BYTES as u64)?;
         let write = |slot: &[u8], at: usize| {
             file.write_all_at(slot, at as u64).and_then(|()| file.sync_data())
         };
@@ -69,7 +76,6 @@ impl SplitsFile {
 
     fn open(&self) -> io::Result<File> {
         if !self.path.exists() {
-            self.path.parent().map_or(Ok(()), std::fs::create_dir_all)?;
             crate::files::write_durably(&self.path, &slot_of(&[])?.repeat(2), 0o600)
                 .map_err(|failure| io::Error::other(failure.message().to_owned()))?;
         }
@@ -82,6 +88,11 @@ impl SplitsFile {
 impl Disk for SplitsFile {
     fn save(&mut self, content: &[u8]) -> Result<(), String> {
         self.write(content).map_err(|e| format!("cannot write {}: {e}", self.path.display()))
+    }
+
+    fn has(&self, content: &[u8]) -> bool {
+        let both = std::fs::read(&self.path).map(Zeroizing::new).unwrap_or_default();
+        both.chunks(SLOT_BYTES).map(content_of).eq([Some(content); 2])
     }
 }
 

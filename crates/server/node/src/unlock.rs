@@ -119,11 +119,12 @@ async fn until_unlocked(splits: &SharedSplits, patience: Option<Duration>) -> bo
             return false;
         }
         if now >= next_log && patience.is_none() {
-            tracing::warn!(
-                "this node is waiting for {}. If such a node runs, this one was removed, has an old disk, or has moved \
-                 (`keyward root unlock ADDRESS --node ID`)",
-                keeper::waits_for(&splits.view())
-            );
+            let view = splits.view();
+            let why = view.holders().next().map_or("", |_| {
+                ". If such a node runs, this one was removed, has moved (`keyward root unlock ADDRESS --node ID`), or \
+                 has an old disk, which only the recovery key opens"
+            });
+            tracing::warn!("this node is waiting for {}{why}", keeper::waits_for(&view));
             // Otherwise `systemctl start` would block until another node is started.
             notify::send(notify::READY);
             next_log = now + LOG_INTERVAL;

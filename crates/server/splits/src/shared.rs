@@ -31,6 +31,8 @@ pub struct View {
     pub roots: Vec<Arc<PeersRoot>>,
     /// Whether the node has a root that it has not opened.
     pub is_locked: bool,
+    /// Whether the disk may differ, because the last write has failed, or there was none yet.
+    pub is_unsaved: bool,
     /// The other nodes.
     pub pairs: Vec<PairView>,
     /// The key of each split that this node owns.
@@ -77,6 +79,7 @@ impl Splits {
         View {
             roots: self.roots.clone(),
             is_locked: self.is_locked(),
+            is_unsaved: self.is_dirty,
             pairs: self.book.pairs.iter().map(pair).collect(),
             keys: self.book.masks().map(|it| (it.id, it.key)).collect(),
             recovery_key: recovery

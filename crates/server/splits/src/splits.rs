@@ -23,6 +23,9 @@ pub trait Disk: Send + 'static {
     /// # Errors
     /// Either content may be on the disk then.
     fn save(&mut self, content: &[u8]) -> Result<(), String>;
+
+    /// Returns whether a node that starts now would read this content, and nothing in it is damaged.
+    fn has(&self, content: &[u8]) -> bool;
 }
 
 /// Why a step was not taken.
@@ -56,7 +59,7 @@ pub struct Splits {
     pub(crate) book: Book,
     disk: Box<dyn Disk>,
     /// Whether a write has failed, so that the disk may differ from `book`.
-    is_dirty: bool,
+    pub(crate) is_dirty: bool,
     pub(crate) entropy: Arc<dyn Entropy>,
     pub(crate) allow_unlocked: bool,
     /// The node's own open roots, the oldest first.
@@ -138,6 +141,21 @@ impl Splits {
         }
         (self.book, self.is_dirty) = (book, false);
         Ok(result)
+    }
+
+    /// Writes the splits again if the disk has lost them. Returns whether it had.
+    ///
+    /// # Errors
+    /// The disk fails.
+    pub fn repair(&mut self) -> Result<bool, SplitError> {
+        // The file of a node that has erased its data must not return.
+        let is_used = !self.book.pairs.is_empty() || self.book.recovery.is_some();
+        if !is_used {
+            return Ok(false);
+        }
+        let is_lost = !self.disk.has(&encode(&self.book)?);
+        self.is_dirty |= is_lost;
+        self.change(|_| Ok(is_lost))
     }
 
     pub(crate) fn random<const N: usize>(&self) -> [u8; N] {

@@ -1,6 +1,7 @@
 //! `keyward root move-to-peers`. Each step is one call, and the command continues where it has stopped.
 
 use keyward_client::Client;
+use keyward_model::RegionVersion;
 use keyward_model::root_kinds::PEERS;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
@@ -14,6 +15,15 @@ fn kind(root: &v1::Root) -> &str {
 
 /// Gives each node with a weaker root one of the kind `peers`, and then removes the weaker ones.
 pub async fn move_to_peers(client: &Client) -> Result<(), Failure> {
+    let version = client.call(v1::ClusterStatusRequest::default()).await?.region_version;
+    if version < RegionVersion::PEER_ROOTS.number().into() {
+        let why = format!(
+            "a Region of version {version} has no root of the kind peers, and nothing was changed"
+        );
+        return Err(
+            Failure::new(why).next("upgrade all nodes, and run `keyward cluster upgrade finalize`")
+        );
+    }
     let listed = roots(client).await?;
     if let Some(node) = listed.missing_nodes.first() {
         return Err(Failure::new(format!("node {node} does not respond, and nothing was changed"))

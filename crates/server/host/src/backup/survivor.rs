@@ -59,12 +59,11 @@ impl RecoverWithStore {
                  --from THAT_DIRECTORY`",
             )
         })?;
-        if format == Format::Table {
-            errln!("The node's former data stays in {}.\n", aside.display());
-        }
         let restored = restore.run(connect, Some(format), &std::env::temp_dir()).await;
         if restored.is_err() {
             std::fs::rename(&aside, &data).map_err(file_failure("move back", &aside))?;
+        } else if format == Format::Table {
+            errln!("The node's former data stays in {}.", aside.display());
         }
         restored.map(drop)
     }

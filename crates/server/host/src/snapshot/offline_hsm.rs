@@ -10,6 +10,7 @@ use keyward_hsm::{
 use keyward_node::config::{Config, HsmSection};
 use keyward_node::roots::OfflineRoots;
 use keyward_node::unlock;
+use keyward_roots::RootSpec;
 use keyward_snapshot::{Header, SnapshotError};
 use keyward_state::State;
 use keyward_terminal::Failure;
@@ -70,7 +71,12 @@ impl OfflineHsm {
         if opened.hsm.roots().iter().any(|root| root.id != opened.placeholder) {
             return Ok(opened);
         }
-        Err(Failure::new(format!("no root could be opened:\n  {}", opened.unavailable.join("\n  "))).next(format!(
+        let reasons = opened.unavailable.join("\n  ");
+        let failure = Failure::new(format!("no root could be opened:\n  {reasons}"));
+        if matches!(config.root, RootSpec::Peers(_)) && !or_else.is_empty() {
+            return Err(failure.next("pass the recovery key: --recovery-key FILE"));
+        }
+        Err(failure.next(format!(
             "check [root] in the configuration, or pass another node's configuration: --roots-of FILE. If a \
              token's module needs variables from the node's unit, set them here too.{or_else}"
         )))

@@ -93,7 +93,7 @@ pub async fn give_pad(
         send(&mut channel, &offer).await?;
         let proof: Option<Vec<u8>> = receive(&mut channel).await?;
         if !proof.is_some_and(|proof| channel.is_proved(&split, &key, &proof)) {
-            return Err(io::Error::other("the node there is not locked, or has another disk"));
+            return Err(io::Error::other("the node there is not locked, is another one, or has an old disk, which only the recovery key opens"));
         }
         send(&mut channel, &pad.await?).await?;
         receive::<Result<(), String>>(&mut channel).await?.map_err(io::Error::other)

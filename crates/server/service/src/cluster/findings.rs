@@ -147,6 +147,8 @@ impl<E: NodeEnv> Cluster<E> {
         let node = &self.host.node;
         let rejection = node.admit_now().err();
         let serves = rejection.is_none();
+        // No exchange of splits is under way that a grace period could wait for.
+        let is_alone = self.split_view().is_some_and(|it| it.pairs.is_empty());
         let is_still_out = seen.outage.continues(rejection, state.applied, node.fence_index(), now);
         let is_behind = seen.log.is_late(state.applied, node.fence_index(), now);
         // A leader keeps its lease while the others answer from memory, also if they store nothing.
@@ -236,7 +238,7 @@ impl<E: NodeEnv> Cluster<E> {
                 }),
             ),
             (KMIP, Duration::ZERO, crate::certificates::kmip_port::fault(state, self.host.now())),
-            (SPLITS, GRACE, self.split_fault(state, now - self.booted).filter(|_| serves)),
+            (SPLITS, if is_alone { Duration::ZERO } else { GRACE }, self.split_fault(state, now - self.booted).filter(|_| serves)),
             (FILE_ROOT, Duration::ZERO, self.file_root_fault(state)),
         ]
     }

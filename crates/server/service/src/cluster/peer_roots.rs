@@ -138,6 +138,11 @@ impl<E: NodeEnv> Cluster<E> {
         if view.roots.is_empty() {
             return None;
         }
+        if view.is_unsaved && !view.pairs.is_empty() {
+            return Some(
+                "it cannot write its splits, and may not start again: check its disk".to_owned(),
+            );
+        }
         let (members, now) = (self.other_members(), self.host.boot_now());
         if members.is_empty() && state.needs_peers(self.host.node.id()) {
             return Some(

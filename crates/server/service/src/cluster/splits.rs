@@ -54,6 +54,8 @@ pub(super) struct OwnSplits {
     pub(super) exchanges: parking_lot::Mutex<BTreeMap<NodeId, Exchange>>,
     /// Locked while this node refreshes its splits, or changes which roots they cover.
     pub(super) owner: tokio::sync::Mutex<()>,
+    /// When the disk was last compared with the memory.
+    disk_checked: parking_lot::Mutex<Option<Duration>>,
     /// When the replacement of a root has last failed.
     replacement_failed: parking_lot::Mutex<Option<Duration>>,
 }
@@ -218,7 +220,7 @@ impl<E: NodeEnv> Cluster<E> {
         let Some(view) = self.split_view().filter(is_used) else { return };
         // Only a node with a lease knows that its state is not that of long ago.
         let (is_current, state) = (self.host.node.admit_now().is_ok(), self.host.node.state());
-        let mut results = vec![self.record_releases(&view).await];
+        let mut results = vec![self.check_disk().await, self.record_releases(&view).await];
         if is_current {
             results.push(self.follow_members(&state, &view).await);
         }
@@ -249,6 +251,21 @@ impl<E: NodeEnv> Cluster<E> {
         for why in results.into_iter().filter_map(Result::err) {
             tracing::debug!(%why, "cannot update the splits; trying again");
         }
+    }
+
+    /// Without its splits on the disk, a node serves until it stops, and then cannot start.
+    async fn check_disk(&self) -> Result<(), String> {
+        let (now, checked) = (self.host.boot_now(), *self.splits.disk_checked.lock());
+        if checked.is_some_and(|at| now < at + CHECK_INTERVAL) {
+            return Ok(());
+        }
+        *self.splits.disk_checked.lock() = Some(now);
+        if self.change_splits(Splits::repair).await? {
+            tracing::warn!(
+                "the file of this node's splits was missing or damaged, and is repaired"
+            );
+        }
+        Ok(())
     }
 
     /// Moves the releases that the splits have noted into the audit trail.
