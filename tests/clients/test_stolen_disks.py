@@ -60,7 +60,7 @@ def other_commands(config, lost):
         f"audit query --config {config}",
         f"config check --config {config}",
         f"cluster resume --config {config} --yes",
-        f"cluster init --config {config} --region {REGION} --operator-out {config.parent}",
+        f"cluster init --keys-may-be-lost --config {config} --region {REGION} --operator-out {config.parent}",
         f"cluster join --config {config} invitation",
         f"cluster readdress --config {config} {' '.join(f'{it}=127.0.3.{it}:1' for it in lost)}",
         f"cluster recover --config {config} --lost {','.join(map(str, lost))}",
@@ -160,6 +160,7 @@ def test_a_current_disk_gets_no_pad_at_another_address_nor_an_old_one_at_its_own
     until_locked(fleet, THIRD)
     assert "is locked, and waits for" in fleet.run("cluster status", **fleet.variables()).stdout
     assert "to unlock it" in fleet.readiness(THIRD)
+    wait_until(lambda: "an old disk, which only the recovery key opens" in fleet.processes[THIRD].output())
 
 
 def test_the_disk_of_a_removed_node_opens_nothing_and_a_release_keeps_it_from_passing_as_lost(fleet):

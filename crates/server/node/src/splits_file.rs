@@ -159,6 +159,22 @@ mod tests {
     }
 
     #[test]
+    fn a_joining_node_keeps_its_only_split_if_the_holder_moves() {
+        let directory = tempfile::tempdir().unwrap();
+        let open = |name| read(&directory.path().join(name), true).unwrap();
+        let (mut joining, mut holder) = (open("joining"), open("holder"));
+        joining.add_root().unwrap();
+        let pad =
+            joining.offer_for_joining(&["former".to_owned()]).unwrap().remove("former").unwrap();
+        let (split, owner) =
+            (pad.id, keyward_splits::Peer { node: Some(2), address: "new".to_owned() });
+        holder.hold_for_joining(&owner, pad).unwrap();
+        joining.follow(&[(1, "moved".to_owned())]).unwrap();
+        drop(joining);
+        open("joining").unlock(&holder.release(&split, "new", 0).unwrap(), 0).unwrap();
+    }
+
+    #[test]
     fn a_write_that_is_cut_anywhere_leaves_the_old_content_or_the_new_one() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join(SPLITS_FILE);

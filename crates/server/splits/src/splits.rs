@@ -178,7 +178,11 @@ impl Splits {
                 }
             }
             let is_known = |it: &Pair| nodes.iter().any(|(node, _)| it.peer.node == Some(*node));
-            book.pairs.retain(is_known);
+            // A joining node knows its first holder only by an address, from which that may have moved since.
+            let known = book.pairs.iter().filter(|it| is_known(it));
+            let has_holder = known.flat_map(|it| &it.masks).any(|it| it.is_confirmed);
+            let may_be_first = |it: &Pair| it.peer.node.is_none() && !it.masks.is_empty();
+            book.pairs.retain(|it| is_known(it) || !has_holder && may_be_first(it));
             Ok(())
         })
     }
