@@ -182,20 +182,28 @@ def crash(user):
 
 @pytest.fixture(scope="module")
 def configured(binary):
-    """A server with both settings. Its bucket `old` is from before them."""
+    """A server with limits. Its bucket `old` is from a time when it stored plaintext."""
     with Regions(binary, "--s3", names=[REGION]) as regions:
         dev = User(regions)
-        dev.old, dev.config = dev.bucket(), regions.data / "s3" / REGION / "keyward-s3.toml"
-        limits = f"[account_bytes]\ndefault = {LIMIT}\n{ACCOUNT} = 100_000_000\n"
-        dev.config.write_text(f"encrypt_new_buckets = true\n{dev.config.read_text()}\n{limits}")
+        dev.config = regions.data / "s3" / REGION / "keyward-s3.toml"
+        defaults = dev.config.read_text()
+        dev.config.write_text(f"encrypt_new_buckets = false\n{defaults}")
+        crash(dev)
+        dev.old = dev.bucket()
+        assert encryption(dev.put(dev.old, "plain", b"plain")) == {}
+        dev.config.write_text(f"{defaults}\n[account_bytes]\ndefault = {LIMIT}\n{ACCOUNT} = 100_000_000\n")
         crash(dev)
         yield dev
 
 
-def test_new_buckets_are_encrypted(configured):
+def test_no_bucket_stores_plaintext_by_default(configured):
     bucket = configured.bucket()
-    assert default_of(configured, bucket) == {"SSEAlgorithm": "AES256"}
-    assert encryption(configured.put(bucket)) == AES256 and encryption(configured.put(configured.old)) == {}
+    for name in [bucket, configured.old]:
+        assert default_of(configured, name) == {"SSEAlgorithm": "AES256"}
+        assert encryption(configured.put(name)) == AES256
+        copied = configured.s3.copy_object(Bucket=name, Key="copy", CopySource=f"{configured.old}/plain")
+        assert encryption(copied) == AES256
+    assert configured.s3.get_object(Bucket=configured.old, Key="plain")["Body"].read() == b"plain"
     set_default(configured, bucket, SSEAlgorithm="aws:kms")
     configured.s3.delete_bucket_encryption(Bucket=bucket)
     assert encryption(configured.put(bucket)) == AES256

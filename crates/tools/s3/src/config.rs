@@ -56,7 +56,7 @@ pub struct Config {
     pub data: PathBuf,
     #[serde(default = "default_bucket_key_seconds")]
     pub bucket_key_seconds: u64,
-    #[serde(default)]
+    #[serde(default = "encrypts_by_default")]
     pub encrypt_new_buckets: bool,
     /// The most bytes that an account can store, by its id or [`OTHER_ACCOUNTS`].
     #[serde(default)]
@@ -65,6 +65,10 @@ pub struct Config {
     pub keyward: KeywardConfig,
     #[serde(default)]
     pub peers: BTreeMap<String, PeerConfig>,
+}
+
+fn encrypts_by_default() -> bool {
+    true
 }
 
 fn default_bucket_key_seconds() -> u64 {

@@ -16,7 +16,7 @@ use crate::format::{Codec, DataKey};
 use crate::keyward::{Caller, Keyward, unreadable};
 use crate::operations::{AWS_KMS, SSE, SSE_BUCKET_KEY, SSE_CONTEXT, SSE_KEY_ID};
 use crate::request::{Request, arn};
-use crate::store::{Bucket, Envelope, Pairs};
+use crate::store::{Bucket, DefaultEncryption, Envelope, Pairs};
 
 const MANAGED_KEY: &str = "alias/aws/s3";
 const CONTEXT_KEY: &str = "aws:s3:arn";
@@ -61,11 +61,22 @@ impl KeyResponse {
 pub struct Keys {
     keyward: Arc<Keyward>,
     bucket_keys: Cache<Arc<KeyResponse>>,
+    /// The default of the buckets that have none of their own.
+    fallback: Option<DefaultEncryption>,
 }
 
 impl Keys {
-    pub fn new(keyward: Arc<Keyward>, bucket_key_lifetime: Duration) -> Self {
-        Self { keyward, bucket_keys: Cache::new(bucket_key_lifetime) }
+    pub fn new(
+        keyward: Arc<Keyward>,
+        bucket_key_lifetime: Duration,
+        fallback: Option<DefaultEncryption>,
+    ) -> Self {
+        Self { keyward, bucket_keys: Cache::new(bucket_key_lifetime), fallback }
+    }
+
+    /// Returns how a bucket encrypts an object whose request does not say.
+    pub fn default_of<'a>(&'a self, bucket: &'a Bucket) -> Option<&'a DefaultEncryption> {
+        bucket.encryption.as_ref().or(self.fallback.as_ref())
     }
 
     pub fn remove_expired(&self, now: Duration) {
@@ -97,7 +108,7 @@ impl Keys {
     }
 
     fn choose(&self, bucket: &Bucket, request: &Request) -> S3Result<Option<Choice>> {
-        let default = bucket.encryption.as_ref();
+        let default = self.default_of(bucket);
         let bucket_key = request
             .header(SSE_BUCKET_KEY)
             .map_or(default.is_some_and(|default| default.bucket_key), |value| value == "true");

@@ -49,16 +49,15 @@ impl Server {
         // `s3s` checks access only if it has a provider of secrets. This provider has none.
         s3.set_auth(s3s::auth::SimpleAuth::new());
         s3.set_access(SameOperation);
+        let aes256 = DefaultEncryption { key_id: None, bucket_key: false, is_aes256: true };
+        let initial_encryption = config.encrypt_new_buckets.then_some(aes256);
+        let lifetime = Duration::from_secs(config.bucket_key_seconds);
         Ok(Self {
             region: config.region.clone(),
-            keys: Keys::new(keyward.clone(), Duration::from_secs(config.bucket_key_seconds)),
+            keys: Keys::new(keyward.clone(), lifetime, initial_encryption.clone()),
             keyward,
             peers: Peers::new(config)?,
-            initial_encryption: config.encrypt_new_buckets.then_some(DefaultEncryption {
-                key_id: None,
-                bucket_key: false,
-                is_aes256: true,
-            }),
+            initial_encryption,
             store: Store::open(&config.data)
                 .and_then(|store| store.limit(&config.account_bytes).map(|()| store))
                 .map_err(|error| unusable(&config.data, error))?,

@@ -95,7 +95,7 @@ impl Call {
     }
 
     pub async fn get_bucket_encryption(&self) -> Response<dto::GetBucketEncryptionOutput> {
-        let default = self.bucket()?.encryption.clone().ok_or_else(|| {
+        let default = self.server.keys.default_of(self.bucket()?).cloned().ok_or_else(|| {
             let code = "ServerSideEncryptionConfigurationNotFoundError";
             custom(StatusCode::NOT_FOUND, code, "The bucket has no default encryption.")
         })?;

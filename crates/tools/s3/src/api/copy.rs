@@ -125,7 +125,8 @@ impl Call {
         let algorithm =
             request.header("x-amz-checksum-algorithm").map(Algorithm::parse).transpose()?;
         let (source, body) = self.source().await?;
-        let encrypts = request.header(SSE).is_some() || self.bucket()?.encryption.is_some();
+        let encrypts =
+            request.header(SSE).is_some() || self.server.keys.default_of(self.bucket()?).is_some();
         let changes = encrypts || algorithm.is_some() || source.headers.is_none();
         if !changes && request.copy_source()? == (request.bucket.clone(), request.key.clone()) {
             return Err(s3_error!(
