@@ -19,17 +19,14 @@ use keyward_terminal::{ConnectArgs, Failure};
 use self::keys::Maker;
 use crate::upkeep::{Upkeep, start_log, watch_credentials};
 
-const PRIVATE_NETWORKS: &str =
-    "127.0.0.0/8,10.0.0.0/8,172.16.0.0/12,192.168.0.0/16,::1/128,fc00::/7";
-
 /// The options of `keyward tang serve`.
 #[derive(Args)]
 pub struct ServeArgs {
     /// The address for clevis
     #[arg(long, env = "KEYWARD_TANG_LISTEN", value_name = "IP:PORT")]
     listen: SocketAddr,
-    /// The networks that may connect, separated by commas
-    #[arg(long, env = "KEYWARD_TANG_ALLOW", value_name = "CIDR", value_delimiter = ',', default_value = PRIVATE_NETWORKS, value_parser = parse_network)]
+    /// The networks of your machines, separated by commas. Required unless --listen is a loopback address
+    #[arg(long, env = "KEYWARD_TANG_ALLOW", value_name = "CIDR", value_delimiter = ',', value_parser = parse_network)]
     allow: Vec<IpNet>,
     /// The requests a second that one address may make
     #[arg(long, env = "KEYWARD_TANG_RATE", default_value_t = 10, value_parser = clap::value_parser!(u32).range(1..=10_000))]
@@ -76,7 +73,7 @@ stopped, and logs to standard error.")]
         /// The name
         name: Name,
     },
-    /// Enable all keys of a name again, in every Region
+    /// Enable the keys that `tang disable` has disabled, in every Region
     #[command(after_help = "Example:\n  keyward tang enable db-1")]
     Enable {
         /// The name
@@ -130,7 +127,18 @@ impl TangCommand {
 impl ServeArgs {
     async fn run(self, connect: &ConnectArgs) -> Result<(), Failure> {
         let stop = keyward_terminal::shutdown_signal();
-        let Self { listen, allow, rate, default, observe, no_renew } = self;
+        let Self { listen, mut allow, rate, default, observe, no_renew } = self;
+        if allow.is_empty() {
+            if !listen.ip().is_loopback() {
+                return Err(Failure::usage(
+                    "Tang authenticates nobody, so whoever reaches it can open a stolen disk",
+                )
+                .next(
+                    "name the networks of your machines with --allow, or in KEYWARD_TANG_ALLOW",
+                ));
+            }
+            allow.extend(["127.0.0.0/8", "::1"].into_iter().flat_map(parse_network));
+        }
         let connect = ConnectArgs { operator_cert: None, operator_key: None, ..connect.clone() };
         let config = connect.config()?;
         let regions = Arc::new(Regions::new(std::slice::from_ref(&config))?);

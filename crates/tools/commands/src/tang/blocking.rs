@@ -29,6 +29,7 @@ struct Wanted {
 struct Switched {
     has_keys: bool,
     failures: Vec<String>,
+    remarks: Vec<String>,
     /// The Regions to which its keys lead.
     next: BTreeMap<String, (v1::KeyReplica, Wanted)>,
 }
@@ -81,27 +82,45 @@ async fn find(client: &Client, name: &Name, wanted: &Wanted) -> Result<Vec<Key>,
     Ok(found)
 }
 
-async fn switch_key(client: &Client, key: &Key, enabled: bool) -> Result<(), String> {
+/// Blocks a key, or undoes that. Returns what the report must add.
+async fn switch_key(client: &Client, key: &Key, enabled: bool) -> Result<Option<String>, String> {
     let (key_id, tag_key) = (key.0.key_id.clone(), BLOCK_TAG.to_owned());
+    let (is_marked, has_material) =
+        (key.tag(BLOCK_TAG).is_some(), !key.is(KeyState::PendingImport));
     if key.is(KeyState::PendingDeletion) || key.is(KeyState::PendingReplicaDeletion) {
         // Cancelling the deletion leaves the key disabled anyway.
-        return Ok(());
+        return Ok(None);
     }
-    if !key.is(KeyState::PendingImport) {
-        all_regions::set_enabled(client, &key_id, enabled).await?;
+    if key.is(KeyState::Disabled) && !is_marked {
+        // Somebody has disabled this key alone, perhaps because a stolen disk is bound to it.
+        let remark = format!("{key_id} stays disabled, because `tang disable` has not disabled it");
+        return Ok(enabled.then_some(remark));
     }
-    let tagged = match (enabled, key.tag(BLOCK_TAG)) {
-        (false, None) if key.is(KeyState::PendingImport) => {
-            let tags = vec![v1::Tag { tag_key, tag_value: "true".to_owned() }];
-            client.call(v1::TagResourceRequest { key_id, tags }).await.map(drop)
+    if enabled && !is_marked {
+        return Ok(None);
+    }
+    if enabled {
+        if has_material {
+            all_regions::set_enabled(client, &key_id, true).await?;
         }
-        (true, Some(_)) => client
-            .call(v1::UntagResourceRequest { key_id, tag_keys: vec![tag_key] })
-            .await
-            .map(drop),
-        _ => Ok(()),
-    };
-    tagged.map_err(|error| error.to_string())
+        let request = v1::UntagResourceRequest { key_id, tag_keys: vec![tag_key] };
+        return client.call(request).await.map(|_| None).map_err(|error| error.to_string());
+    }
+    if has_material {
+        all_regions::set_enabled(client, &key_id, false).await?;
+    }
+    if is_marked {
+        return Ok(None);
+    }
+    let tags = vec![v1::Tag { tag_key, tag_value: "true".to_owned() }];
+    match client.call(v1::TagResourceRequest { key_id: key_id.clone(), tags }).await {
+        Ok(_) => Ok(None),
+        // A tag may need an approval, and blocking a machine must not wait for one.
+        Err(_) if has_material => Ok(Some(format!(
+            "{key_id} could not be tagged, so only `keyward key enable` enables it again"
+        ))),
+        Err(error) => Err(error.to_string()),
+    }
 }
 
 async fn switch(client: &Client, name: &Name, wanted: Wanted, enabled: bool) -> Switched {
@@ -112,11 +131,14 @@ async fn switch(client: &Client, name: &Name, wanted: Wanted, enabled: bool) -> 
     let mut done =
         Switched { has_keys: wanted.has_name || !keys.is_empty(), ..Switched::default() };
     for key in &keys {
-        let failure = switch_key(client, key, enabled).await.err();
-        done.failures.extend(failure.map(|why| format!("{}: {why}", key.0.key_id)));
+        match switch_key(client, key, enabled).await {
+            Ok(remark) => done.remarks.extend(remark),
+            Err(why) => done.failures.push(format!("{}: {why}", key.0.key_id)),
+        }
     }
-    for id in wanted.ids.iter().filter(|id| keys.iter().all(|it| it.0.key_id != **id)) {
-        let failure = all_regions::set_enabled(client, id, enabled).await.err();
+    // These have no tag by which the name would find them, so `enable` leaves them alone.
+    for id in wanted.ids.iter().filter(|id| !enabled && keys.iter().all(|it| it.0.key_id != **id)) {
+        let failure = all_regions::set_enabled(client, id, false).await.err();
         done.failures.extend(failure.map(|why| format!("{id}: {why}")));
     }
     for key in &keys {
@@ -147,13 +169,14 @@ pub(super) async fn set_enabled(
     // Another Region can have keys of the name that are unknown here, and further Regions for them.
     while !done.is_empty() {
         let mut further = Switched::default();
-        for (region, Switched { has_keys, failures, next }) in done {
+        for (region, Switched { has_keys, failures, remarks, next }) in done {
             let result = match (failures.is_empty(), has_keys, enabled) {
                 (false, ..) => failures.join("; "),
                 (true, false, _) => "has none of these keys".to_owned(),
                 (true, true, true) => "enabled, on every node".to_owned(),
                 (true, true, false) => "disabled: every node rejects it".to_owned(),
             };
+            let result = [result].into_iter().chain(remarks).collect::<Vec<_>>().join("; ");
             reports.push(RegionReport { region, done: failures.is_empty(), result });
             for (place, more) in next.into_values() {
                 let wanted = further.wanted_in(place);

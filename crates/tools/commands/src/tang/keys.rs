@@ -16,7 +16,7 @@ use keyward_terminal::output::{Format, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields, with_spinner};
 use serde_json::json;
 
-use super::names::{IMPORT_TAG, Key, NAME_TAG, keys_of, search, thumbprint, unknown};
+use super::names::{BLOCK_TAG, IMPORT_TAG, Key, NAME_TAG, keys_of, search, thumbprint, unknown};
 use crate::all_regions::region_client;
 use crate::{Request, waiting};
 
@@ -92,11 +92,14 @@ impl Maker {
         let (policy, (keys, dropped, others)) = (policy.to_string(), Default::default());
         let mut maker = Self { client, config, format, name, policy, keys, dropped, others };
         maker.look().await?;
-        match maker.keys.iter().find(|it| it.is_blocked()) {
+        let is_in_use = |key: &Key| Role::ALL.iter().any(|it| key.is_advertised(&maker.name, *it));
+        let blocks =
+            |key: &&Key| key.tag(BLOCK_TAG).is_some() || key.is_blocked() && is_in_use(key);
+        match maker.keys.iter().find(blocks) {
             Some(key) => {
                 Err(Failure::new(format!("key {} of '{}' is disabled", key.0.key_id, maker.name))
                     .next(format!(
-                        "if its machines may unlock again, first run `keyward tang enable {}`",
+                        "if its machines may unlock again, first run `keyward tang enable {}`, and `keyward key enable` for a key that this leaves disabled",
                         maker.name
                     )))
             }
@@ -187,7 +190,8 @@ impl Maker {
     }
 
     pub async fn replicate(mut self, region: &Region) -> Result<(), Failure> {
-        let first = self.keys.first().ok_or_else(|| unknown(&self.name))?;
+        let first =
+            self.keys.iter().find(|it| !it.is_blocked()).ok_or_else(|| unknown(&self.name))?;
         if first.0.key_arn.split(':').nth(3) == Some(region.as_str()) {
             return Err(
                 Failure::usage(format!("{region} is this Region")).next("name a linked Region")
@@ -313,7 +317,8 @@ impl Maker {
     /// Gives all keys their replicas and aliases, and then advertises these two. This Region comes last.
     async fn publish(&self, advertised: [Option<&Key>; 2]) -> Result<(), Failure> {
         let mut aliases = Vec::new();
-        for key in &self.keys {
+        // A former key that somebody has disabled gets no replica, which would be enabled.
+        for key in self.keys.iter().filter(|it| !it.is_blocked()) {
             for region in self.others.keys() {
                 self.add_replica(key, region).await?;
             }

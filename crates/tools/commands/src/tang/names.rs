@@ -18,7 +18,8 @@ use crate::{Request, waiting};
 pub(super) const NAME_TAG: &str = "tang-name";
 /// The tag with the thumbprint of an imported key.
 pub(super) const IMPORT_TAG: &str = "tang-import";
-/// The tag that blocks a key without material, which cannot be disabled. The server's policy tests it.
+/// The tag of the keys that `tang disable` has blocked. The server's policy tests it, because a key without material
+/// cannot be disabled.
 pub(super) const BLOCK_TAG: &str = "tang-blocked";
 /// The length of a thumbprint with SHA-256.
 const THUMBPRINT_CHARS: usize = 43;
