@@ -13,7 +13,7 @@ use keyward_client::esdk::{
     self, DataKey, DataKeyOpener, DataKeySource, DecryptOptions, EncryptOptions, EncryptedDataKey,
     EncryptionContext, EsdkError, PlaintextDataKey, Suite,
 };
-use keyward_client::{Client, DetailedError, region_independent_key_id};
+use keyward_client::{Client, DetailedError};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{self, Format, errln, print_fields};
@@ -24,13 +24,15 @@ use tokio::runtime::Handle;
 
 use super::keys::{context_map, parse_pair};
 
+const INCORRECT_KEY: &str = "IncorrectKeyException";
+
 /// The commands of `keyward file`.
 #[derive(Subcommand)]
 pub enum FileCommand {
     /// Encrypt a file
     #[command(after_help = "Examples:
   keyward file encrypt --key-id alias/app backup.tar            writes backup.tar.kwd
-  keyward file encrypt --key-id alias/app --signed --context tenant=a in.bin -o out.bin
+  keyward file encrypt --key-id alias/app --context tenant=a in.bin -o out.bin
   tar c data | keyward file encrypt --key-id alias/app - -o data.kwd")]
     Encrypt {
         /// Key to encrypt with: id, ARN or alias
@@ -44,9 +46,12 @@ pub enum FileCommand {
         /// Encryption context, which is authenticated but not secret. Can be given several times
         #[arg(long = "context", value_name = "NAME=VALUE", value_parser = parse_pair)]
         context: Vec<(String, String)>,
-        /// Also sign the message (algorithm suite 0x0578), which is slower
-        #[arg(long)]
+        /// Sign the message (algorithm suite 0x0578). This is the default
+        #[arg(long, overrides_with = "unsigned")]
         signed: bool,
+        /// Do not sign, which is faster. Whoever can decrypt the file can then forge another one
+        #[arg(long)]
+        unsigned: bool,
         /// Replace an existing output file
         #[arg(long)]
         force: bool,
@@ -65,6 +70,10 @@ pub enum FileCommand {
         /// times
         #[arg(long = "context", value_name = "NAME=VALUE", value_parser = parse_pair)]
         context: Vec<(String, String)>,
+        /// Only decrypt a message under this key: id, ARN or alias. Can be given several times [default: any key
+        /// of your own account]
+        #[arg(long = "key-id", value_name = "KEY")]
+        key_ids: Vec<String>,
         /// Replace an existing output file
         #[arg(long)]
         force: bool,
@@ -81,7 +90,8 @@ pub enum FileCommand {
 struct KmsDataKeys {
     client: Arc<Client>,
     runtime: Handle,
-    key_id: String,
+    /// The key to encrypt with, or the keys to decrypt with.
+    key_ids: Vec<String>,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -99,7 +109,7 @@ impl DataKeySource for KmsDataKeys {
 
     fn generate(&mut self, context: &EncryptionContext) -> Result<DataKey, DataKeyError> {
         let request = v1::GenerateDataKeyRequest {
-            key_id: self.key_id.clone(),
+            key_id: self.key_ids.concat(),
             encryption_context: context.clone(),
             key_spec: Some("AES_256".to_owned()),
             ..v1::GenerateDataKeyRequest::default()
@@ -122,18 +132,27 @@ impl DataKeyOpener for KmsDataKeys {
         encrypted: &EncryptedDataKey,
         context: &EncryptionContext,
     ) -> Result<PlaintextDataKey, DataKeyError> {
-        // In this Region, the related multi-Region key decrypts the data key as well. The AWS
-        // Encryption SDK's keyrings for multi-Region keys have the same rule (specification, "AWS
-        // KMS MRK aware symmetric keyring").
-        let key_id =
-            region_independent_key_id(encrypted.key_arn().ok_or(DataKeyError::NoKey)?).to_owned();
-        let request = v1::DecryptRequest {
-            ciphertext_blob: encrypted.ciphertext.clone(),
-            encryption_context: context.clone(),
-            key_id: Some(key_id),
-            ..v1::DecryptRequest::default()
+        let decrypt = |key_id: &str| {
+            let request = v1::DecryptRequest {
+                ciphertext_blob: encrypted.ciphertext.clone(),
+                encryption_context: context.clone(),
+                key_id: Some(key_id.to_owned()),
+                ..v1::DecryptRequest::default()
+            };
+            self.runtime.block_on(self.client.call(request))
         };
-        let response = self.runtime.block_on(self.client.call(request))?;
+        // Anybody can write a file under a key of their own, and let others decrypt with it. An id without an ARN
+        // names only a key of the caller's account, and for a multi-Region key that of this Region.
+        let own = encrypted.key_arn().and_then(|arn| Some(arn.rsplit_once(":key/")?.1));
+        let mut key_ids = self.key_ids.iter().map(String::as_str);
+        let mut response = decrypt(key_ids.next().or(own).ok_or(DataKeyError::NoKey)?);
+        for key_id in key_ids {
+            response = response.or_else(|first| match decrypt(key_id) {
+                Err(error) if error.code.as_deref() == Some(INCORRECT_KEY) => Err(first),
+                result => result,
+            });
+        }
+        let response = response?;
         let plaintext = zeroize::Zeroizing::new(response.plaintext);
         Ok(PlaintextDataKey::from_slice(&plaintext)?)
     }
@@ -248,6 +267,12 @@ fn failure(input: &Path, error: EsdkError) -> Failure {
         _ => None,
     };
     match rejected_call {
+        Some(call) if call.code.as_deref() == Some(INCORRECT_KEY) => {
+            Failure::from(call).with_message_of(&error).next(
+                "the file is under a key of another account, or under none that --key-id names. If you trust \
+                 whoever can encrypt with its key, pass that key's ARN as --key-id",
+            )
+        }
         Some(call) => Failure::from(call).with_message_of(&error),
         None if matches!(error, EsdkError::Write(_) | EsdkError::KeySource(_)) => {
             Failure::from_error(error)
@@ -304,7 +329,7 @@ pub async fn file(
     let runtime = Handle::current();
     let (to_stdout, summary, target) = match command {
         FileCommand::Inspect { .. } => return Ok(()),
-        FileCommand::Encrypt { key_id, input, out, context, signed, force } => {
+        FileCommand::Encrypt { key_id, input, out, context, signed, unsigned, force } => {
             let target = match out {
                 Some(out) => out,
                 None if input == Path::new("-") => PathBuf::from("-"),
@@ -314,12 +339,15 @@ pub async fn file(
                     PathBuf::from(name)
                 }
             };
-            let mut options =
-                EncryptOptions::new(if signed { Suite::CommitSigned } else { Suite::Commit });
+            let mut options = EncryptOptions::new(if signed || !unsigned {
+                Suite::CommitSigned
+            } else {
+                Suite::Commit
+            });
             options.context = context_map(context)?;
             let (reader, total) = open_input(&input)?;
             let output = Output::open(&target, force)?;
-            let mut service = KmsDataKeys { client, runtime, key_id };
+            let mut service = KmsDataKeys { client, runtime, key_ids: vec![key_id] };
             let work = move || {
                 let entropy = RealEnv.entropy();
                 let on_progress = progress(total, "encrypting");
@@ -329,7 +357,7 @@ pub async fn file(
             };
             (target == Path::new("-"), RealEnv.blocking(work).await?, target)
         }
-        FileCommand::Decrypt { input, out, context, force } => {
+        FileCommand::Decrypt { input, out, context, key_ids, force } => {
             let target = match out {
                 Some(out) => out,
                 None => default_output(&input)?,
@@ -340,7 +368,7 @@ pub async fn file(
             };
             let (reader, total) = open_input(&input)?;
             let output = Output::open(&target, force)?;
-            let mut service = KmsDataKeys { client, runtime, key_id: String::new() };
+            let mut service = KmsDataKeys { client, runtime, key_ids };
             let work = move || {
                 let on_progress = progress(total, "decrypting");
                 let result = esdk::decrypt(&mut service, &options, reader, &output, on_progress);
