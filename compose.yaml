@@ -1,5 +1,6 @@
 # A development Region with public credentials (docs/develop/ci.md): docker compose up --wait
 # AWS_ENDPOINT_URL=http://127.0.0.1:4599 AWS_ACCESS_KEY_ID=test AWS_SECRET_ACCESS_KEY=test AWS_DEFAULT_REGION=eu-west-1
+# Give AWS_ENDPOINT_URL_KMS, AWS_ENDPOINT_URL_STS and AWS_ENDPOINT_URL_IAM that URL too.
 # Other services of this file reach it at http://keyward:4599.
 name: keyward
 services:

@@ -95,7 +95,8 @@ impl Published {
             print_status(&format!(
                 "For AWS SDKs and the aws CLI:\n  export AWS_ACCESS_KEY_ID={id}\n  export \
                  AWS_SECRET_ACCESS_KEY={secret}\n  export AWS_DEFAULT_REGION={0} AWS_REGION={0}\n  \
-                 export AWS_ENDPOINT_URL={1}\n",
+                 export AWS_ENDPOINT_URL={1}\n  export AWS_ENDPOINT_URL_KMS={1} \
+                 AWS_ENDPOINT_URL_STS={1} AWS_ENDPOINT_URL_IAM={1}\n",
                 region.config.region,
                 url.unwrap_or_else(|| region.aws_endpoint(region.first_member()))
             ));

@@ -68,6 +68,7 @@ impl Deployment {
             let variables = [
                 ("AWS_ENDPOINT_URL_KMS", url.get_ref().clone()),
                 ("AWS_ENDPOINT_URL_STS", url.get_ref().clone()),
+                ("AWS_ENDPOINT_URL_IAM", url.get_ref().clone()),
                 ("AWS_SHARED_CREDENTIALS_FILE", path(file.get_ref())),
                 ("AWS_REGION", name.clone()),
                 ("AWS_DEFAULT_REGION", name.clone()),

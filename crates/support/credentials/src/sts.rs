@@ -65,6 +65,20 @@ fn innermost(body: &[u8]) -> Element {
     element
 }
 
+/// Returns the domain of a Region's partition.
+fn domain_of(region: &str) -> &'static str {
+    const DOMAINS: [(&str, &str); 6] = [
+        ("cn-", "amazonaws.com.cn"),
+        ("eusc-", "amazonaws.eu"),
+        ("us-iso-", "c2s.ic.gov"),
+        ("us-isob-", "sc2s.sgov.gov"),
+        ("eu-isoe-", "cloud.adc-e.uk"),
+        ("us-isof-", "csp.hci.ic.gov"),
+    ];
+    let other = DOMAINS.into_iter().find(|(prefix, _)| region.starts_with(prefix));
+    other.map_or("amazonaws.com", |(_, domain)| domain)
+}
+
 impl Sts {
     pub fn new(service: &Service, settings: &StsSettings) -> Result<Self, CredentialsError> {
         let region = settings.region.as_ref().unwrap_or(&service.region);
@@ -82,10 +96,7 @@ impl Sts {
             }
             (_, Some(url), _) => (named(url)?, region),
             _ if !is_name => return Err(Settings("the Region of STS is no name".into())),
-            _ if region.starts_with("cn-") => {
-                (named(&format!("https://sts.{region}.amazonaws.com.cn"))?, region)
-            }
-            _ => (named(&format!("https://sts.{region}.amazonaws.com"))?, region),
+            _ => (named(&format!("https://sts.{region}.{}", domain_of(region)))?, region),
         };
         Ok(Self { endpoint, region: region.clone() })
     }
