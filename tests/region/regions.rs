@@ -658,7 +658,7 @@ async fn a_rotation_can_be_completed_without_an_unreachable_region() {
     assert_eq!(rotations["Rotations"].as_array().map(Vec::len), Some(2), "{rotations}");
     let blob = encrypt(virginia, &key).await.expect("a ciphertext").ciphertext_blob;
     decrypt(sydney, &blob).await.expect("a plaintext");
-    assert_eq!(code(decrypt(ireland, &blob).await), "InvalidCiphertextException");
+    assert_eq!(code(decrypt(ireland, &blob).await), "KeyUnavailableException");
     assert_eq!(current(ireland).await, old);
     let dir = regions.path(&format!("{VIRGINIA}/node-1/data/audit"));
     let recorded = |event: &str| {

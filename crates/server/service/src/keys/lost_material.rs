@@ -29,6 +29,18 @@ pub(super) fn awaited_material(material: KeyMaterialId) -> KmsError {
     .because(Reason::CatchingUp)
 }
 
+/// Returns the error for a material that a rotation in another Region may have made.
+pub(super) fn unreplicated_material(material: KeyMaterialId) -> KmsError {
+    KmsError::new(
+        ErrorCode::KeyUnavailableException,
+        format!(
+            "The key has no key material {material} in this Region, which may lack changes of \
+             the other Regions that have the key. Try again later, or in one of those Regions."
+        ),
+    )
+    .because(Reason::CatchingUp)
+}
+
 /// Returns the error for a caller who may use the key, which lacks the ciphertext's material.
 pub(super) fn unknown_material(state: &State, material: KeyMaterialId) -> KmsError {
     if state.history.is_none() {

@@ -112,11 +112,14 @@ impl<E: NodeEnv> Keys<E> {
         let here = row.replication.as_ref().ok_or_else(not_multi_region)?;
         let links = self.links.link_reports(ctx.deadline).await?;
         let age = self.host.stamp().0 - row.changed_at.0;
+        let primary = &here.version.epoch.region;
+        let has_latest = primary == ctx.region
+            || links.iter().any(|link| link.region == *primary && link.is_current());
         let replica = |region: &Region, creating: bool| {
             let link = links.iter().find(|link| link.region == *region);
             let peer = ctx.state.peer_region(region);
             let taken = link.filter(|link| link.taken.history == ctx.state.history_id());
-            let has_all = region == ctx.region
+            let has_all = (region == ctx.region && has_latest)
                 || taken.is_some_and(|link| {
                     link.taken.index >= row.feed_index && !link.missing_objects.includes(row.key)
                 });

@@ -8,14 +8,14 @@ use keyward_api::{
 };
 use keyward_crypto::{SecretBytes, check_plaintext};
 use keyward_hsm::{CanonicalContext, HsmError, KeyOperation, OuterCiphertext, ParsedCiphertext};
-use keyward_model::{Algorithm, KeyId, KmsError};
+use keyward_model::{Algorithm, KeyId, KeyMaterialId, KmsError};
 use keyward_raft::NodeEnv;
 
 use super::{KeyAlgorithm, reject_dry_run};
 use crate::errors::hsm_error;
 use crate::keys::Keys;
 use crate::keys::context::{CallContext, PermittedKey};
-use crate::keys::lost_material::{awaited_material, unknown_material};
+use crate::keys::lost_material::{awaited_material, unknown_material, unreplicated_material};
 use crate::resolve;
 
 /// A key with the algorithm and the encryption context of a request.
@@ -176,6 +176,21 @@ impl<E: NodeEnv> Keys<E> {
         }
     }
 
+    /// Returns the error for a ciphertext whose material this Region lacks.
+    async fn missing_material(
+        &self,
+        ctx: &CallContext<'_>,
+        missing @ (_, id): (KeyId, KeyMaterialId),
+    ) -> KmsError {
+        if self.links.may_get_back(ctx.state, missing, ctx.deadline).await {
+            awaited_material(id)
+        } else if self.links.may_exist_elsewhere(ctx.state, missing, ctx.deadline).await {
+            unreplicated_material(id)
+        } else {
+            unknown_material(ctx.state, id)
+        }
+    }
+
     /// Opens a blob of format 1. That of a key in a store must come from the store.
     pub(super) async fn decrypt_once(
         &self,
@@ -188,13 +203,7 @@ impl<E: NodeEnv> Keys<E> {
         let id = blob.material_id();
         let Some(material) = key.material(&id) else {
             // Boxed, so that the future of every other call stays small.
-            let is_awaited =
-                Box::pin(self.links.may_get_back(ctx.state, (key.id, id), ctx.deadline)).await;
-            return Err(if is_awaited {
-                awaited_material(id)
-            } else {
-                unknown_material(ctx.state, id)
-            });
+            return Err(Box::pin(self.missing_material(ctx, (key.id, id))).await);
         };
         let backing_key = self.backing_key(ctx, key, material).await?;
         match self.host.hsm.decrypt(&backing_key, &blob, &cipher.context) {
