@@ -70,3 +70,11 @@ pub use text::eq_ignore_case;
 pub use trust::TrustedSubject;
 pub use value::Value;
 pub use web_identity::{ASSUME_ROLE_WITH_WEB_IDENTITY, Claim, WebIdentity, issuer_of};
+
+/// Returns the text of AWS's default key policy, which lets the IAM policies of the account decide.
+#[must_use]
+pub fn default_key_policy(account: keyward_model::AccountId) -> String {
+    format!(
+        r#"{{"Version":"2012-10-17","Id":"key-default-1","Statement":[{{"Sid":"Enable IAM User Permissions","Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{account}:root"}},"Action":"kms:*","Resource":"*"}}]}}"#
+    )
+}

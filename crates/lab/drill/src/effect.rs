@@ -69,8 +69,12 @@ pub fn effect_of(step: &StepRecord) -> Effect {
 fn key_effect(command: KeyCommand) -> Effect {
     let (id, action, all_regions) = match command {
         KeyCommand::Enable { key_id, all_regions } => (key_id, KeyAction::Enable, all_regions),
-        KeyCommand::Disable { key_id, all_regions } => (key_id, KeyAction::Disable, all_regions),
-        KeyCommand::ScheduleDeletion { key_id, .. } => (key_id, KeyAction::Schedule, false),
+        KeyCommand::Disable { key_id, regions } => {
+            (key_id, KeyAction::Disable, !regions.this_region)
+        }
+        KeyCommand::ScheduleDeletion { key_id, regions, .. } => {
+            (key_id, KeyAction::Schedule, regions.all_regions)
+        }
         KeyCommand::CancelDeletion { key_id } => (key_id, KeyAction::Cancel, false),
         KeyCommand::Rotate { key_id, .. } => (key_id, KeyAction::Rotate, false),
         KeyCommand::SetDescription { key_id, .. } => (key_id, KeyAction::Describe, false),

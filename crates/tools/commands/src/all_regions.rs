@@ -41,42 +41,6 @@ pub fn print_reports(format: Format, reports: &[RegionReport], next: &str) -> Re
     .next(next))
 }
 
-/// Enables or disables a multi-Region key in each Region that has it. This setting is not
-/// replicated, so the command calls each of these Regions, at the endpoints that this Region knows.
-pub async fn set_key_enabled(
-    client: &Client,
-    config: &ClientConfig,
-    format: Format,
-    key_id: &str,
-    enabled: bool,
-) -> Result<(), Failure> {
-    let request = v1::GetKeyReplicationStatusRequest { key_id: key_id.to_owned() };
-    let status = client.call(request);
-    let status = status.await?;
-    let tasks = status.regions.iter().map(|replica| async move {
-        // Only this Region itself has no endpoints in its own response.
-        let changed = match replica.endpoints.is_empty() {
-            true => set_enabled(client, &replica.arn, enabled).await,
-            false => match region_client(config, replica) {
-                Ok(other) => set_enabled(&other, &replica.arn, enabled).await,
-                Err(why) => Err(why),
-            },
-        };
-        let result = match (&changed, enabled) {
-            (Ok(()), true) => "enabled, on every node".to_owned(),
-            (Ok(()), false) => "disabled: every node rejects it".to_owned(),
-            (Err(why), _) => why.clone(),
-        };
-        RegionReport { region: replica.region.clone(), done: changed.is_ok(), result }
-    });
-    let reports = futures_util::future::join_all(tasks).await;
-    print_reports(
-        format,
-        &reports,
-        "fix what the report names for these Regions, and run the same command again",
-    )
-}
-
 /// Returns a client for another Region, from what this Region knows about it.
 pub fn region_client(config: &ClientConfig, replica: &v1::KeyReplica) -> Result<Client, String> {
     let config = ClientConfig {

@@ -21,7 +21,7 @@ pub enum AuthorityCommand {
   keyward principal create arn:aws:iam::111122223333:role/ci --kind user --outside
       accepts every certificate of that authority whose URI name is this ARN
 
-The authority can certify principals of the Region that has added it, operators too. It can never certify nodes, or
+The authority can certify the principals that this Region creates with --outside. It can never certify nodes, or
 principals of another Region. The other Regions receive the change, and then accept the authority's certificates,
 too.")]
     Add {
@@ -32,11 +32,10 @@ too.")]
     },
     /// List the outside authorities of all Regions
     List,
-    /// Stop trusting an outside authority. This Region rejects its certificates from the next call
-    /// on, other Regions as soon as they receive the change
+    /// Stop trusting an outside authority. Returns once linked Regions reject its certificates too
     #[command(after_help = "Example:
   keyward authority list
-  keyward authority remove 5f3c... --all-regions
+  keyward authority remove 5f3c...
 
 Any Region may remove an authority, even while the Region that has added it is lost.")]
     Remove {
@@ -71,7 +70,7 @@ pub async fn authority(
         AuthorityCommand::Remove { fingerprint, wait } => {
             let request = v1::RemoveAuthorityRequest { fingerprint };
             let removed = client.call(request).await?;
-            wait.report(client, format, &removed.change, "no longer trusted").await
+            wait.report_end(client, format, &removed.change, "no longer trusted").await
         }
     }
 }

@@ -7,6 +7,7 @@ mod grants;
 pub(crate) mod import;
 pub(crate) mod input;
 mod policy;
+mod replicas;
 mod shared_secrets;
 mod show;
 mod signatures;
@@ -27,7 +28,6 @@ use keyward_terminal::{ConnectArgs, Failure, Fields, fields, row};
 use serde_json::{Value, json};
 
 use super::access::{KeyAccessArgs, KeySearchArgs, WhoCanArgs};
-use super::all_regions;
 use crate::waiting;
 use aliases::{check_alias_is_free, parse_new_alias};
 use encryption::EncryptionCommand;
@@ -40,6 +40,7 @@ use signatures::SignatureCommand;
 pub use aliases::{AliasCommand, alias};
 pub use grants::GrantCommand;
 pub use policy::{print_policy, read_policy};
+pub use replicas::RegionsArgs;
 pub use stores::KeyStoreCommand;
 
 /// Parses `NAME=VALUE`, for encryption contexts and tags.
@@ -96,7 +97,7 @@ pub enum KeyCommand {
         #[arg(long, value_name = "FILE")]
         policy: Option<PathBuf>,
     },
-    /// Create a replica of a multi-Region key in another Region
+    /// Create a replica of a multi-Region key in another Region, with a copy of the key's policy
     #[command(after_help = "Example:\n  keyward key replicate mrk-1234... us-east-1")]
     Replicate {
         /// Id, ARN or alias of the key
@@ -109,6 +110,9 @@ pub enum KeyCommand {
         /// Tag of the replica. Can be given several times
         #[arg(long = "tag", value_name = "NAME=VALUE", value_parser = parse_pair)]
         tags: Vec<(String, String)>,
+        /// Key policy of the replica; - for standard input [default: that of the key]
+        #[arg(long, value_name = "FILE")]
+        policy: Option<PathBuf>,
     },
     /// Move the primary of a multi-Region key to another Region
     #[command(after_help = "Example:
@@ -172,16 +176,16 @@ pub enum KeyCommand {
         /// Key policy, which must let you enable the key; - for standard input
         file: PathBuf,
     },
-    /// Disable a key. Returns once every node rejects it
+    /// Disable a key, in every Region that has it. Returns once every node rejects it
     #[command(after_help = "Example:
-  keyward key disable mrk-1234... --all-regions
-      calls each Region that has the key, and reports for each whether it has disabled the key")]
+  keyward key disable alias/orders
+
+For a key with replicas, it reports on each Region, and fails if it has missed one.")]
     Disable {
         /// Id, ARN or alias of the key
         key_id: String,
-        /// Disable the key in every Region that has it, and print a report for each
-        #[arg(long)]
-        all_regions: bool,
+        #[command(flatten)]
+        regions: RegionsArgs,
     },
     /// Schedule the deletion of a key. During the waiting period, every use is rejected
     ScheduleDeletion {
@@ -190,6 +194,8 @@ pub enum KeyCommand {
         /// Waiting period in days (7 to 30)
         #[arg(long, default_value_t = 30)]
         days: i32,
+        #[command(flatten)]
+        regions: RegionsArgs,
     },
     /// Cancel a scheduled deletion. The key is then disabled
     CancelDeletion {
@@ -316,7 +322,7 @@ impl KeyCommand {
     /// Returns the file with the policy that the command sends.
     pub fn policy_file(&self) -> Option<&PathBuf> {
         match self {
-            Self::Create { policy, .. } => policy.as_ref(),
+            Self::Create { policy, .. } | Self::Replicate { policy, .. } => policy.as_ref(),
             Self::Policy(command) => command.policy_file(),
             Self::Reopen { file, .. } => Some(file),
             _ => None,
@@ -336,26 +342,28 @@ pub async fn key(
         _ => connect.client()?,
     };
     if let KeyCommand::Enable { all_regions: true, .. }
-    | KeyCommand::Disable { all_regions: true, .. } = command
+    | KeyCommand::Disable { regions: RegionsArgs { all_regions: true, .. }, .. } = command
     {
         // A session must be refused before any call.
         connect.config()?;
     }
     by_alias::resolve(client, format, command.managed_key()).await?;
     match command {
-        KeyCommand::Enable { key_id, all_regions: true } => {
-            all_regions::set_key_enabled(client, &connect.config()?, format, &key_id, true).await?;
+        KeyCommand::Enable { key_id, all_regions } => {
+            replicas::enable(connect, client, key_id, all_regions).await?;
         }
-        KeyCommand::Disable { key_id, all_regions: true } => {
-            all_regions::set_key_enabled(client, &connect.config()?, format, &key_id, false)
-                .await?;
+        KeyCommand::Disable { key_id, regions } => {
+            replicas::disable(connect, client, key_id, regions).await?;
         }
         KeyCommand::WaitFor { change } => {
             waiting(client.call(v1::WaitForChangeRequest { change })).await?;
             print_done(format, "the change has reached every node");
         }
-        KeyCommand::Replicate { key_id, region, description, tags: pairs } => {
+        KeyCommand::Replicate { key_id, region, description, tags: pairs, policy } => {
+            let policy =
+                replicas::policy_of_replica(client, (&key_id, &region), policy.as_deref()).await?;
             let request = v1::ReplicateKeyRequest {
+                policy,
                 key_id,
                 replica_region: region,
                 description: Some(description),
@@ -464,15 +472,10 @@ pub async fn key(
             waiting(client.call(request)).await?;
             print_done(format, "the description was changed");
         }
-        KeyCommand::Enable { key_id, all_regions: false } => {
-            waiting(client.call(v1::EnableKeyRequest { key_id })).await?;
-            print_done(format, "enabled, on every node");
-        }
-        KeyCommand::Disable { key_id, all_regions: false } => {
-            waiting(client.call(v1::DisableKeyRequest { key_id })).await?;
-            print_done(format, "disabled: every node rejects it");
-        }
-        KeyCommand::ScheduleDeletion { key_id, days } => {
+        KeyCommand::ScheduleDeletion { key_id, days, regions } => {
+            if let Some(regions) = regions.chosen(client, &key_id).await? {
+                return replicas::schedule_deletion(connect, client, &regions, days).await;
+            }
             let request =
                 v1::ScheduleKeyDeletionRequest { key_id, pending_window_in_days: Some(days) };
             let response = waiting(client.call(request)).await?;
@@ -557,11 +560,11 @@ pub async fn key(
         KeyCommand::Reopen { key_id, file } => {
             policy::reopen(client, format, key_id, &file).await?
         }
-        KeyCommand::Policy(command) => command.run(client, format).await?,
+        KeyCommand::Policy(command) => command.run(connect, client).await?,
         KeyCommand::WhoCan(args) => args.run(connect).await?,
         KeyCommand::Search(args) => args.run(connect).await?,
         KeyCommand::Access(args) => args.run(connect).await?,
-        KeyCommand::Import(command) => import::run(client, format, command).await?,
+        KeyCommand::Import(command) => import::run(connect, client, command).await?,
         KeyCommand::Encryption(command) => {
             finish_dry_run(format, encryption::run(client, format, command).await)?
         }

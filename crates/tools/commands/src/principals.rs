@@ -77,11 +77,10 @@ pub enum PrincipalCommand {
         /// ARN of the principal
         arn: String,
     },
-    /// Disable a principal. Every node rejects it from now on, other Regions as soon as they
-    /// receive the change
+    /// Disable a principal. Returns once every node rejects it, also in linked Regions
     #[command(after_help = "Example:
-  keyward principal disable arn:aws:iam::111122223333:user/ada --all-regions
-      waits for the other Regions, and reports for each whether it has disabled her
+  keyward principal disable arn:aws:iam::111122223333:user/ada
+      reports for each linked Region whether it has disabled her, and fails if one has not
 
 Any Region may disable a principal, whichever Region has created it. All others apply the change. If the Region that
 has created the principal is lost, it applies the change when it comes back.")]
@@ -113,11 +112,15 @@ has created the principal is lost, it applies the change when it comes back.")]
 /// Whether to wait for other Regions.
 #[derive(clap::Args, Clone, Copy)]
 pub struct WaitArgs {
-    /// Wait until every linked Region has applied the change, and print a report for each
+    /// Wait until every linked Region has applied the change, and print a report for each. That is the
+    /// default for a change that ends access
     #[arg(long)]
     all_regions: bool,
+    /// Return once this Region has applied the change. Linked Regions still receive it
+    #[arg(long, conflicts_with = "all_regions")]
+    no_wait: bool,
     /// How long to wait for the other Regions, in seconds
-    #[arg(long, value_name = "SECONDS", default_value_t = 10, requires = "all_regions")]
+    #[arg(long, value_name = "SECONDS", default_value_t = 10, conflicts_with = "no_wait")]
     wait: u64,
 }
 
@@ -125,6 +128,23 @@ impl WaitArgs {
     /// Returns whether to wait for every linked Region.
     pub fn all_regions(self) -> bool {
         self.all_regions
+    }
+
+    /// Like [`Self::report`], for a change that ends access. That is not done while a linked Region lacks it.
+    pub(super) async fn report_end(
+        self,
+        client: &Client,
+        format: Format,
+        change: &str,
+        result: &str,
+    ) -> Result<(), Failure> {
+        // If the links are unknown, waiting for them says so.
+        let has_links = async || {
+            crate::regions::status(client, None).await.ok().is_none_or(|it| !it.links.is_empty())
+        };
+        let all_regions =
+            self.all_regions || (!self.no_wait && !change.is_empty() && has_links().await);
+        Self { all_regions, ..self }.report(client, format, change, result).await
     }
 
     pub(super) async fn report(
@@ -200,7 +220,7 @@ pub async fn principal(
         PrincipalCommand::Disable { arn, wait } => {
             let request = v1::DisablePrincipalRequest { arn };
             let response = client.call(request).await?;
-            wait.report(client, format, &response.change, "disabled").await?;
+            wait.report_end(client, format, &response.change, "disabled").await?;
         }
         PrincipalCommand::Enable { arn, wait } => {
             let request = v1::EnablePrincipalRequest { arn };
@@ -210,7 +230,7 @@ pub async fn principal(
         PrincipalCommand::Revoke { arn, serial, wait } => {
             let request = v1::RevokeCertificateRequest { arn, serial_number: serial };
             let response = client.call(request).await?;
-            wait.report(client, format, &response.change, "revoked").await?;
+            wait.report_end(client, format, &response.change, "revoked").await?;
         }
     }
     Ok(())

@@ -260,7 +260,7 @@ impl Run<'_> {
                 continue;
             }
             let Some(trial) = self.begin(name).await? else { continue };
-            if !self.in_both(&format!("key disable {key}")).await? {
+            if !self.in_both(&format!("key disable {key} --this-region")).await? {
                 self.results.add(
                     name,
                     Judgment::not_observed(format!("the user dev cannot disable {key}")),

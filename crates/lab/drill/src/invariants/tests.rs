@@ -93,7 +93,7 @@ fn only_a_key_in_a_store_may_fail_while_it_is_enabled() {
     let mut unrecovered = history.clone();
     unrecovered.calls.push(call(4, "Decrypt", 2000, "KMSInvalidStateException"));
     assert!(!holds(&unrecovered));
-    history.steps = vec![step(1000, &format!("key disable {KEY}"))];
+    history.steps = vec![step(1000, &format!("key disable {KEY} --this-region"))];
     history.calls.push(call(0, "Encrypt", 1200, "succeeded"));
     assert!(!holds(&history));
 }
@@ -115,7 +115,7 @@ fn finds_a_success_after_an_acknowledged_disable() {
     late.steps.push(step(1050, &format!("key enable {KEY} --all-regions")));
     assert!(broken(&late).is_empty());
     // The key is disabled in one Region only. The other Region continues to use it.
-    late.steps = vec![step(1000, &format!("key disable {KEY}"))];
+    late.steps = vec![step(1000, &format!("key disable {KEY} --this-region"))];
     late.calls = vec![call(1, "Encrypt", 1200, "succeeded")];
     assert!(broken(&late).is_empty());
     late.calls = vec![call(0, "Encrypt", 1200, "succeeded")];
@@ -128,7 +128,7 @@ fn finds_a_success_after_an_acknowledged_disable() {
 #[test]
 fn a_change_that_failed_as_expected_can_take_effect_later_unless_it_was_rejected() {
     let mut history = history();
-    let disable = || step(1000, &format!("key disable {KEY}"));
+    let disable = || step(1000, &format!("key disable {KEY} --this-region"));
     history.calls =
         vec![call(0, "Encrypt", 1200, "succeeded"), call(0, "Encrypt", 3000, "DisabledException")];
     history.steps = vec![failed(disable(), Exit::Unknown, Some("DependencyTimeoutException"))];

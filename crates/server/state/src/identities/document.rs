@@ -146,9 +146,7 @@ impl BoundPolicy {
 /// Returns AWS's default key policy, which lets the IAM policies of the account decide.
 #[must_use]
 pub fn default_key_policy(account: AccountId) -> BoundPolicy {
-    let text = format!(
-        r#"{{"Version":"2012-10-17","Id":"key-default-1","Statement":[{{"Sid":"Enable IAM User Permissions","Effect":"Allow","Principal":{{"AWS":"arn:aws:iam::{account}:root"}},"Action":"kms:*","Resource":"*"}}]}}"#
-    );
+    let text = keyward_policy::default_key_policy(account);
     let document = Document::built_in(PolicyKind::Key, "key policy".to_owned(), text);
     BoundPolicy { document, principals: BTreeMap::new() }
 }

@@ -10,8 +10,8 @@ use keyward_input::{Bytes, Input, InputError, Kind, Material, MaterialEncoding};
 use keyward_model::limits::IMPORT_TOKEN_DAYS;
 use keyward_model::{KeySpec, WrappingAlgorithm};
 use keyward_proto::v1;
-use keyward_terminal::output::{Format, date, errln, print_fields};
-use keyward_terminal::{Failure, fields};
+use keyward_terminal::output::{date, errln, print_fields};
+use keyward_terminal::{ConnectArgs, Failure, fields};
 use prost::Message;
 use ring::hmac;
 use serde_json::json;
@@ -67,6 +67,8 @@ Examples:
         /// Id of the material, from `keyward key rotations` [default: the current material]
         #[arg(long)]
         material_id: Option<String>,
+        #[command(flatten)]
+        regions: super::RegionsArgs,
     },
 }
 
@@ -118,7 +120,12 @@ async fn read_material(
     Ok(bytes)
 }
 
-pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Result<(), Failure> {
+pub async fn run(
+    connect: &ConnectArgs,
+    client: &Client,
+    command: ImportCommand,
+) -> Result<(), Failure> {
+    let format = connect.output;
     match command {
         ImportCommand::Import { key_id, input, encoding, days, new, description } => {
             let material = read_material(client, &key_id, input.as_ref(), encoding).await?;
@@ -154,10 +161,22 @@ pub async fn run(client: &Client, format: Format, command: ImportCommand) -> Res
             fields.extend(valid_to.map(|at| fields![ValidTo = date(Some(&at))]));
             print_fields(format, &fields);
         }
-        ImportCommand::DeleteMaterial { key_id, material_id } => {
-            let request =
-                v1::DeleteImportedKeyMaterialRequest { key_id, key_material_id: material_id };
-            let response = waiting(client.call(request)).await?;
+        ImportCommand::DeleteMaterial { key_id, material_id, regions } => {
+            let delete = async |client: &Client, key_id| {
+                let key_material_id = material_id.clone();
+                waiting(
+                    client.call(v1::DeleteImportedKeyMaterialRequest { key_id, key_material_id }),
+                )
+                .await
+            };
+            if let Some(regions) = regions.chosen(client, &key_id).await? {
+                let delete = async |client: &Client, replica: &v1::KeyReplica| {
+                    delete(client, super::replicas::id_of(replica)).await?;
+                    Ok("the material is deleted, on every node".to_owned())
+                };
+                return regions.change(connect, client, delete).await;
+            }
+            let response = delete(client, key_id).await?;
             print_fields(
                 format,
                 &fields![KeyId = response.key_id, KeyMaterialId = response.key_material_id],

@@ -7,11 +7,12 @@ use keyward_client::Client;
 use keyward_input::{Input, Kind};
 use keyward_model::limits::POLICY_BYTES_MAX;
 use keyward_proto::v1;
-use keyward_terminal::Failure;
 use keyward_terminal::output::{Format, print_done, print_line};
+use keyward_terminal::{ConnectArgs, Failure};
 use serde_json::Value;
 
 use super::input::if_too_long;
+use super::replicas::{RegionsArgs, id_of};
 use crate::waiting;
 
 /// The `Id` of the policy that closes a key. Keys are stored with it, so it never changes.
@@ -38,6 +39,8 @@ pub enum KeyPolicyCommand {
         /// Accept a policy that does not let you change it again
         #[arg(long)]
         bypass_lockout_check: bool,
+        #[command(flatten)]
+        regions: RegionsArgs,
     },
 }
 
@@ -54,21 +57,33 @@ impl KeyPolicyCommand {
         }
     }
 
-    pub(super) async fn run(self, client: &Client, format: Format) -> Result<(), Failure> {
+    pub(super) async fn run(self, connect: &ConnectArgs, client: &Client) -> Result<(), Failure> {
         match self {
             Self::Show { key_id } => {
                 let request = v1::GetKeyPolicyRequest { key_id, policy_name: None };
                 print_policy(&waiting(client.call(request)).await?.policy);
             }
-            Self::Put { key_id, file, bypass_lockout_check } => {
-                let request = v1::PutKeyPolicyRequest {
-                    key_id,
-                    policy_name: None,
-                    policy: read_policy(&file)?,
-                    bypass_policy_lockout_safety_check: bypass_lockout_check,
+            Self::Put { key_id, file, bypass_lockout_check, regions } => {
+                let policy = read_policy(&file)?;
+                let put = async |client: &Client, key_id, policy| {
+                    let request = v1::PutKeyPolicyRequest {
+                        key_id,
+                        policy_name: None,
+                        policy,
+                        bypass_policy_lockout_safety_check: bypass_lockout_check,
+                    };
+                    waiting(client.call(request)).await?;
+                    Ok::<_, Failure>("the key policy was replaced, on every node".to_owned())
                 };
-                waiting(client.call(request)).await?;
-                print_done(format, "the key policy was replaced, on every node");
+                match regions.chosen(client, &key_id).await? {
+                    None => print_done(connect.output, &put(client, key_id, policy).await?),
+                    Some(regions) => {
+                        let put = async |client: &Client, replica: &v1::KeyReplica| {
+                            put(client, id_of(replica), regions.policy_for(&policy, replica)).await
+                        };
+                        regions.change(connect, client, put).await?;
+                    }
+                }
             }
         }
         Ok(())
