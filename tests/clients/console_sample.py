@@ -262,7 +262,7 @@ class Sample:
             wait_until(lambda: self._call(self._reporting, "Decrypt", "invoices") == "ThrottlingException")
 
     def _ask_for_approval(self):
-        self._keyward("approval require Destruction")
+        self._keyward("approval require --allow-gaps Destruction")
         with contextlib.suppress(ClientError):
             self.kms.schedule_key_deletion(KeyId=self.keys["fraud-model-2025"], PendingWindowInDays=30)
         assert self._keyward("approval list")["Approvals"]

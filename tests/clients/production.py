@@ -96,7 +96,7 @@ class Region:
         try:
             for node in self.nodes:
                 if node.number == 1:
-                    node.set_up("init", "--root=file", "--operator-out", self.directory)
+                    node.set_up("init", "--keys-may-be-lost", "--root=file", "--operator-out", self.directory)
                 else:
                     node.set_up("join", input=self.operator("cluster", "invite")["Token"])
                 node.start()

@@ -127,7 +127,7 @@ class Fleet:
         self.install(*hosts)
         assert self("setup found region")["Founded"]
         if "file" in root:
-            self.operator("root accept-files")
+            self.operator("risk accept root-in-file")
         self.start_job()
         self.until_whole(len(hosts))
 

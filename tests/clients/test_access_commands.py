@@ -373,7 +373,7 @@ class TestTwoPersonRule:
     def regions(cls, binary):
         with Regions(binary, "--nodes", "3", names=[REGION]) as regions:
             dev = Person(regions, regions.env[REGION])
-            assert "two" in dev.fails("approval require RemoveNode")
+            assert "two" in dev.fails("approval require --allow-gaps RemoveNode")
             for name, kind in [("second", "operator"), ("approver", "administrator")]:
                 dev(f"principal create {IAM}:user/{name} --kind {kind} --out {name}")
             yield regions
@@ -382,7 +382,7 @@ class TestTwoPersonRule:
     def second(self, dev):
         """The second operator. The rule is on during the test."""
         second = dev.person("second")
-        dev("approval require ScheduleKeyDeletion PutKeyPolicy UpdateKeyDescription RemoveNode --valid 3600",
+        dev("approval require --allow-gaps ScheduleKeyDeletion PutKeyPolicy UpdateKeyDescription RemoveNode --valid 3600",
             "--approver", f"{IAM}:user/approver")
         yield second
         second("approval approve", dev.asks("approval off"))
@@ -510,7 +510,7 @@ def test_a_linked_region_can_neither_ask_for_approval_nor_use_an_operators_name(
         here, there = (Person(regions, regions.env[name]) for name in [REGION, OTHER_REGION])
         key = here("key create")["Arn"]
         here(f"principal create {IAM}:user/second --kind operator --out second")
-        here("approval require DisableKey")
+        here("approval require --allow-gaps DisableKey")
         for name, error in [("puppet", "only principals of this Region"), ("second", "is an operator or a service")]:
             there(f"principal create {IAM}:user/{name} --kind administrator --out foreign-{name}")
             wait_until(lambda: error in here.person(f"foreign-{name}").fails(f"key disable {key}", status=None))

@@ -11,7 +11,7 @@ def test_a_requester_gives_one_reason_and_the_approver_another(binary):
         dev = Person(regions, regions.env[REGION])
         second, key = dev.person("second"), dev("key create")["Arn"]
         dev(f"principal create {second.arn} --kind operator --out second")
-        dev("approval require PutKeyPolicy")
+        dev("approval require --allow-gaps PutKeyPolicy")
         request = dev.asks(f"key policy put {key} -", stdin=key_policy())
         requester = dev.person(dev.env["KEYWARD_CERT"].removesuffix(".pem"))
         assert requester("approval list")["Approvals"][0].get("PresentPolicy") is None

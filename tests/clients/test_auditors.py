@@ -91,7 +91,7 @@ def test_an_operators_waiting_change_in_another_account_is_hidden_from_its_own(b
         auditor = operator.new_user()
         operator(f"policy attach KeywardAuditor {auditor.user}")
         operator(f"principal create {auditor.arn}-second --kind operator --out {tmp_path}/second")
-        operator("approval require Destruction")
+        operator("approval require --allow-gaps Destruction")
         assert "approval id" in operator.fails(
             f"policy create MarkedName {tmp_path}/policy.json --account {OTHER_ACCOUNT}"
         )

@@ -198,7 +198,7 @@ def test_retention_says_until_when_it_holds_a_key_and_keeps_the_last_recoverable
             blob = site.encrypt(site.new_key())
             site.until_stored()
         (recoverable,) = site.job.snapshots()
-        site("recovery-key remove")
+        site("recovery-key remove --keys-may-be-lost")
         for _ in range(2):
             assert "keeps the last" in site.job.fails("run", "--keep-snapshots=1")
     with site.restored(f"--snapshot-name {recoverable}") as (_, app):

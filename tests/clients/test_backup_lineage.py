@@ -65,7 +65,7 @@ def test_two_stores_are_restored_together_in_either_order(binary, tmp_path):
 def test_a_loss_without_a_recovery_key_names_the_last_snapshot_that_one_opens(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         key, last = site.new_key(), os.path.basename(site.job("run")["Snapshot"])
-        site("recovery-key remove")
+        site("recovery-key remove --keys-may-be-lost")
         assert "no recovery key" in site.job.fails("run")
     assert f"--snapshot-name {last}" in site.job.fails("restore", "--recovery-key", site.recovery_key)
     restored = plan(site, "backup", "restore", "--snapshot-name", last)
@@ -128,7 +128,7 @@ def test_a_kept_snapshot_stays_intact_while_retention_deletes_those_after_it(bin
         with site.job.following():
             site.new_key()
             site.until_stored()
-        site("recovery-key remove")
+        site("recovery-key remove --keys-may-be-lost")
         for _ in range(2):
             with site.job.following("--keep-snapshots=1"):
                 site.new_key()
@@ -190,7 +190,7 @@ def test_an_invitation_right_after_a_restore_admits_its_machine(binary, tmp_path
 
 def test_of_two_histories_that_never_met_the_one_with_more_changes_is_the_base(binary, tmp_path):
     with protected(binary, tmp_path) as site:
-        site("backup rule lift --reason test")
+        site("backup rule lift --keys-may-be-lost --reason test")
         site(f"snapshot save {tmp_path}/early")
         for name, users in [("busy", 3), ("later", 1)]:
             site.restore(tmp_path / "early")
@@ -204,7 +204,7 @@ def test_of_two_histories_that_never_met_the_one_with_more_changes_is_the_base(b
 
 def test_going_back_takes_the_closest_state_of_all_stores(binary, tmp_path):
     with protected(binary, tmp_path) as site:
-        site("backup rule lift --reason test")
+        site("backup rule lift --keys-may-be-lost --reason test")
         site.job("run")
         site(f"principal create {IAM}:user/between --kind user --out {tmp_path}/between")
         site.job("run", "--to", tmp_path / "other")
@@ -219,7 +219,7 @@ def test_going_back_takes_the_closest_state_of_all_stores(binary, tmp_path):
 
 def test_a_restore_says_that_a_merged_history_had_the_backup_rule(binary, tmp_path):
     with protected(binary, tmp_path) as site:
-        site("backup rule lift --reason test")
+        site("backup rule lift --keys-may-be-lost --reason test")
         site(f"snapshot save {tmp_path}/early")
         with site.job.following():
             wait_until(lambda: site.run("backup rule enable", status=None).returncode == 0)

@@ -69,13 +69,13 @@ def test_without_a_job_existing_keys_work_and_new_material_waits(binary, tmp_pat
         assert site("backup status", status=FAILED)["UnstoredMaterials"] >= 2
         assert finding(site)["Result"] == "problem"
 
-        site.run("backup rule lift --reason", "the store is down")
+        site.run("backup rule lift --keys-may-be-lost --reason", "the store is down")
         assert site.records("SetBackupRule", "the store is down")
         assert decrypts(site, site.encrypt(new)) and decrypts(site, site.encrypt(site.new_key()))
         wait_until(lambda: site.material(key) != first)
         site(f"principal create {IAM}:user/second --kind operator --out second")
-        site("approval require Destruction")
-        assert site.asks("backup rule lift --reason again")
+        site("approval require --allow-gaps Destruction")
+        assert site.asks("backup rule lift --keys-may-be-lost --reason again")
 
 
 def test_a_key_that_missed_its_backup_is_disabled_until_the_retry_of_its_call(binary, tmp_path):

@@ -25,7 +25,7 @@ def site(binary):
         site(f"principal create {IAM}:user/second --kind operator --out second")
         site.second, site.admin = site.person("second"), site.new_user()
         site(f"policy attach AdministratorAccess {site.admin.user}")
-        site(f"approval require {GUARDED}")
+        site(f"approval require --allow-gaps {GUARDED}")
         yield site
 
 
@@ -198,7 +198,7 @@ def test_a_request_for_a_user_is_void_once_that_is_another_one(binary):
         site.second, admin = site.person("second"), site.new_user()
         site(f"policy attach AdministratorAccess {admin.user}")
         iam = site.aws("iam", site(f"access-key create {admin.arn}"))
-        site("approval require AddUserToGroup CreateAccessKey")
+        site("approval require --allow-gaps AddUserToGroup CreateAccessKey")
         admin("group create team")
         admin("user create twice")
         with pytest.raises(iam.exceptions.ClientError) as waiting:
@@ -238,7 +238,7 @@ def test_a_change_of_the_rule_voids_each_request(site):
     key = site.admin("key create")["Arn"]
     request = site.admin.asks(f"key disable {key}")
     site.second(f"approval approve {request}")
-    approved(site, site, f"approval require {GUARDED} DeleteAlias")
+    approved(site, site, f"approval require --allow-gaps {GUARDED} DeleteAlias")
     assert status(site, request) == "Void"
     assert "is void because the two-person rule has changed" in site.admin.fails(f"key disable {key}")
 
@@ -261,7 +261,7 @@ def test_a_profile_shows_the_quotas_that_it_replaces(site):
 def test_under_the_two_person_rule_an_operator_cannot_stand_in_for_the_job(binary, tmp_path):
     with protected(binary, tmp_path) as site:
         site(f"principal create {IAM}:user/second --kind operator --out second")
-        site("approval require Destruction")
+        site("approval require --allow-gaps Destruction")
         site("key create")
         refused = site.run(f"backup run --to {tmp_path}/scratch", status=None)
         assert refused.returncode != 0 and "backup identity" in refused.stderr

@@ -54,6 +54,8 @@ class Node:
             "BOOTSTRAP_BACKUP_KEY": files / "backup.pub",
             "BOOTSTRAP_RECOVERY_KEY": files / "recovery.key.pub",
             "BOOTSTRAP_INVITATION_FILE": self.invitation,
+            "BOOTSTRAP_AWAIT_OPERATOR": "false",
+            "BOOTSTRAP_KEYS_MAY_BE_LOST": "true",
         } | self.settings
         return {f"KEYWARD_{name}": str(value) for name, value in settings.items() if value is not None}
 
@@ -152,6 +154,31 @@ def site(binary, tmp_path):
 
 def contents(directory):
     return {path.name: path.read_bytes() for path in directory.iterdir()}
+
+
+def test_by_default_only_an_operator_founds_and_the_region_has_the_backup_rule(site):
+    nodes = site.add(2)
+    found = f"cluster found --secret-file files/bootstrap.secret --endpoint {nodes[0].address},{nodes[1].address}"
+    defaults = {"BOOTSTRAP_AWAIT_OPERATOR": None, "BOOTSTRAP_KEYS_MAY_BE_LOST": None}
+    nodes[0].settings = defaults | {"BOOTSTRAP_RECOVERY_KEY": None}
+    nodes[0].start()
+    nodes[0].waits_for("To take that risk instead, set bootstrap.keys_may_be_lost")
+    assert "has not formed in time" in site.fails(f"{found} --timeout 0")
+    nodes[0].kill()
+    for number in range(2):
+        for node in nodes:
+            node.settings = defaults
+            node.start()
+        for node in nodes:
+            node.waits_for("`keyward cluster found`")
+        assert "keyward cluster found" in site.fails(site.claim_line("operator", "early") + " --timeout 0")
+        for _ in range(2):
+            site.succeeds(found)
+        site.operator = site.claim("operator", f"operator-{number}")
+        assert [it["Name"] for it in site.json("risk list")["Risks"]] == ["root-in-file"]
+        for node in nodes:
+            node.kill()
+            shutil.rmtree(node.volume)
 
 
 def test_peers_found_one_region_and_a_lost_founder_needs_an_invitation(site):
@@ -400,7 +427,7 @@ def initialized(site):
     aws, observe = f"127.0.0.1:{site.base + 20}", f"127.0.0.1:{node.observe}"
     addresses = f"--address {node.address} --listen {node.address} --observe {observe} --aws {aws}"
     result = site.succeeds(
-        f"cluster init --root file --operator-out one --config one/keyward.toml --data data {addresses} --name kms.test"
+        f"cluster init --keys-may-be-lost --root file --operator-out one --config one/keyward.toml --data data {addresses} --name kms.test"
     )
     assert "ERROR" not in result.stderr
     node.variables = lambda: {

@@ -84,7 +84,7 @@ def test_a_restored_region_records_the_authors_that_no_copy_of_a_trail_has(binar
 def test_other_nodes_record_who_has_asked_for_an_approval(binary, tmp_path):
     with production.Region(binary, tmp_path) as region:
         region.operator("principal", "create", f"{production.USER}2", "--kind=operator", "--out", tmp_path / "second")
-        region.operator("approval", "require", "CreateKey")
+        region.operator("approval", "require", "--allow-gaps", "CreateKey")
         with pytest.raises(botocore.exceptions.ClientError, match="second person"):
             kms_at(region, region.nodes[2]).create_key()
         query = [binary, "audit", "query", "--config", region.nodes[0].config, "--output=json"]

@@ -31,7 +31,7 @@ def second(dev, approver):
     dev(f"principal create {IAM}:user/second --kind operator --out second")
     with console_of(dev) as console:
         assert "The two-person rule is off" in console.client.get("/approvals").text
-    dev(f"approval require Destruction PutKeyPolicy UpdateKeyDescription --approver {approver.arn}")
+    dev(f"approval require --allow-gaps Destruction PutKeyPolicy UpdateKeyDescription --approver {approver.arn}")
     return dev.person("second")
 
 

@@ -297,7 +297,7 @@ class TestTwoPersonRule:
     @classmethod
     def approve(cls, dev):
         dev(f"principal create {IAM}:user/second --kind operator --out second")
-        dev("approval require Destruction Access")
+        dev("approval require --allow-gaps Destruction Access")
         second = dev.person("second")
         return lambda page: second("approval approve", page.one("a", "Show the request")["href"].split("/")[-1])
 

@@ -310,7 +310,7 @@ def test_the_same_text_is_saved_after_an_approval(web, dev, people):
     key, text = Key(dev), key_policy(allow(people[0], "kms:Encrypt"))
     dev(f"principal create {IAM}:user/second --kind operator --out second")
     second = dev.person("second")
-    dev("approval require PutKeyPolicy")
+    dev("approval require --allow-gaps PutKeyPolicy")
     try:
         page = web.press(review(web, key, text), SAVE, status=403)
         assert key.stored() != json.loads(text)

@@ -21,6 +21,7 @@ CHART = ROOT / "deploy/helm/keyward"
 PAGE = ROOT / "docs/operate/kubernetes.md"
 NODES = ["keyward-0", "keyward-1", "keyward-2"]
 WITHOUT_KEY = f"region={REGION},withoutRecoveryKey=true,root.file=true"
+ON_A_VOLUME = f"region={REGION},drainSeconds=0,keysMayBeLost=true"
 needs_root = pytest.mark.skipif(os.geteuid() != 0, reason="runc and network namespaces need root")
 
 
@@ -72,6 +73,12 @@ class Release:
         self.keyward("cluster", "claim", "--secret-file=bootstrap.secret", "--key=operator.key", "--out=.", *options)
         files = {"CA": "ca.pem", "OPERATOR_CERT": "certificate.pem", "OPERATOR_KEY": "operator.key"}
         self.variables |= {f"KEYWARD_{name}": file for name, file in files.items()}
+
+    def found(self):
+        """Runs the Job of the installation, without which the nodes wait."""
+        [job] = [it["metadata"]["name"] for it in self.namespace.get("jobs")["items"] if "-found-" in it["metadata"]["name"]]
+        wait_until(lambda: "keyward cluster found" in self.wait(NODES[0], status=503))
+        self.run_job(job)
 
     def unlock(self):
         self.keyward("root", "unlock", "localhost:7100", "--recovery-key=recovery.key")
@@ -178,6 +185,7 @@ def release(binary, namespace, bundle, tmp_path):
         (f"region={REGION},recoveryKey=recovery.key.pub", "--set-file"),
         (f"region={REGION},withoutRecoveryKey=true", "Choose another root"),
         (f"region={REGION},recoveryKey=keyward-recovery-public-1.AAAA,replicas=1", "Choose another root"),
+        (f"region={REGION},recoveryKey=keyward-recovery-public-1.AAAA", "--set keysMayBeLost=true"),
         (f"{WITHOUT_KEY},replica=3", "replica"),
         (f"{WITHOUT_KEY},replicas=10", "replicas"),
         (f"{WITHOUT_KEY},backup.s3.url=s3://a/b", "backup.s3.endpoint"),
@@ -295,8 +303,9 @@ def test_a_region_forms_moves_grows_and_is_restored(release, namespace):
     kubelet = release.kubelet
     release.offline("recovery-key", "create", "recovery.key")
     public = f"recoveryKey={release.directory}/recovery.key.pub"
-    namespace.helm("install", "keyward", CHART, "--set", f"region={REGION},drainSeconds=0", "--set-file", public)
+    namespace.helm("install", "keyward", CHART, "--set", ON_A_VOLUME, "--set-file", public)
     release.start(*reversed(NODES))
+    release.found()
     release.wait(*NODES)
     assert "not locked" in kubelet.running[NODES[0]].log.read_text()
     (first,) = [job["metadata"]["name"] for job in namespace.get("jobs")["items"] if "first" in job["metadata"]["name"]]
@@ -379,13 +388,14 @@ def test_the_repairs_of_the_page_run_twice_and_lose_nothing_with_a_wrong_key(rel
     for name in ["recovery.key", "wrong.key"]:
         release.offline("recovery-key", "create", name)
     public = f"recoveryKey={files}/recovery.key.pub"
-    namespace.helm("install", "keyward", CHART, "--set", f"region={REGION},drainSeconds=0", "--set-file", public)
+    namespace.helm("install", "keyward", CHART, "--set", ON_A_VOLUME, "--set-file", public)
     release.start(*NODES)
+    release.found()
     release.wait(*NODES)
     release.write("bootstrap.secret", namespace.secret("keyward-bootstrap")["bootstrap.secret"])
     release.write("operator.key", namespace.secret("keyward-operator")["operator.key"])
     release.claim("--recovery-key=recovery.key")
-    release.keyward("backup", "rule", "lift", "--reason=some keys shall be only on the volumes")
+    release.keyward("backup", "rule", "lift", "--keys-may-be-lost", "--reason=some keys shall be only on the volumes")
     release.upgrade("bootstrap.found=false")
     app, blobs = release.access_key(), []
 
@@ -499,6 +509,7 @@ def test_existing_secrets_a_passphrase_a_company_certificate_and_s3(release, nam
     del kubelet.running[NODES[0]]
     kubelet.locked_bytes = 8 << 20
     release.start(NODES[0])
+    release.found()
     release.wait(NODES[0])
     assert "not locked" not in kubelet.running[NODES[0]].log.read_text()
     assert not kubelet.claim("data-keyward-0/root.key").exists()

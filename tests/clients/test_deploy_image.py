@@ -184,7 +184,7 @@ def test_a_module_that_is_added_to_the_image_opens_the_root(bundle, volume, tmp_
     (volume / "etc/keyward.toml").write_text(add_token(own / "rootfs", volume))
     run("chown", "-R", f"{USER}:{USER}", volume)
     files, variables = "/var/lib/keyward/etc", ["KEYWARD_HSM_ALLOW_UNLOCKED=true"]
-    init = f"cluster init --operator-out {files} --config {files}/keyward.toml"
+    init = f"cluster init --keys-may-be-lost --operator-out {files} --config {files}/keyward.toml"
     with Container(own, tmp_path, volume, arguments=init.split(), variables=variables) as container:
         assert container.process.wait(TIMEOUT_SECONDS) == 0, container.log.read_text()
     caller = f"--endpoint 127.0.0.1:7100 --ca {files}/ca.pem --cert {files}/operator.pem --key {files}/operator.key"
@@ -206,6 +206,7 @@ def test_it_says_what_it_needs_and_refuses_a_production_volume(bundle, volume, t
     init = [
         "cluster",
         "init",
+        "--keys-may-be-lost",
         "--root=file",
         "--operator-out=/var/lib/keyward/etc",
         "--address",

@@ -131,7 +131,7 @@ def test_a_volume_a_majority_and_all_volumes_are_lost(operator):
         operator.shell("kubectl wait statefulset/keyward --timeout=5m '--for=jsonpath={.status.availableReplicas}=0'")
 
     operator.shell("keyward recovery-key create recovery.key")
-    values = f"--set {VALUES},auditStorage.size=1Gi --set-file recoveryKey=recovery.key.pub"
+    values = f"--set {VALUES},keysMayBeLost=true,auditStorage.size=1Gi --set-file recoveryKey=recovery.key.pub"
     operator.shell(f"helm install keyward {CHART} --wait {values}")
     for secret, name in ("bootstrap", "bootstrap.secret"), ("operator", "operator.key"):
         (operator.directory / name).touch(0o600)

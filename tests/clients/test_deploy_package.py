@@ -40,6 +40,7 @@ path = "root.key"
 peers = ["localhost:7100", "localhost:7101"]
 secret_file = "bootstrap.secret"
 operator_key = "operator.pub"
+keys_may_be_lost = true
 """
 
 
@@ -99,7 +100,7 @@ def test_installing_starts_nothing_and_brings_all_files(machine):
 
 def test_a_node_outlives_an_upgrade_and_a_purge_and_is_restored_without_chown(machine):
     machine.run(
-        "keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100 --recovery-key /etc/keyward/recovery.key"
+        "keyward cluster init --keys-may-be-lost --operator-out /etc/keyward --root file --address localhost:7100 --recovery-key /etc/keyward/recovery.key"
     )
     machine.run(f"systemctl enable --now keyward\n{USER}{CREATE_KEY}")
     assert machine.run("stat -c %U /etc/keyward/{operator,recovery}.key").split() == ["root", "root"]
@@ -130,7 +131,7 @@ def test_the_process_of_a_module_runs_under_the_unit(machine):
     configuration = add_token(machine.root, machine.root / "var/lib/keyward")
     configuration = configuration.replace('advertise = "127.0.0.1', 'advertise = "localhost')
     (machine.root / "etc/keyward/keyward.toml").write_text(configuration)
-    machine.run("keyward cluster init --operator-out /etc/keyward")
+    machine.run("keyward cluster init --keys-may-be-lost --operator-out /etc/keyward")
     machine.run(f"systemctl start keyward\n{USER}{CREATE_KEY}")
     for _ in range(2):
         children = f"pgrep -P {unit(machine, 'MainPID')}"
@@ -143,7 +144,7 @@ def test_the_process_of_a_module_runs_under_the_unit(machine):
 
 def test_a_node_does_not_get_a_key_by_renaming_it(machine):
     machine.run("""
-        keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100 --recovery-key /var/lib/keyward/recovery.key
+        keyward cluster init --keys-may-be-lost --operator-out /etc/keyward --root file --address localhost:7100 --recovery-key /var/lib/keyward/recovery.key
         systemctl start keyward
         runuser -u keyward mv /etc/keyward/{operator,node.other}.key
         runuser -u keyward mv /var/lib/keyward/{recovery,other}.key
@@ -154,7 +155,7 @@ def test_a_node_does_not_get_a_key_by_renaming_it(machine):
 def test_a_node_joins_without_chown_and_stays_stopped_once_it_is_removed(machine):
     operator = OPERATOR.replace("/etc/keyward", "first").replace("7100", "7101")
     machine.run(f"""{operator}
-        keyward cluster init --root file --operator-out first --config first/keyward.toml --data first/data --address localhost:7101
+        keyward cluster init --keys-may-be-lost --root file --operator-out first --config first/keyward.toml --data first/data --address localhost:7101
         systemd-run --service-type notify keyward server --config /root/first/keyward.toml
         keyward --timeout 60 cluster invite | keyward cluster join --address localhost:7100
         systemctl start keyward""")
@@ -177,6 +178,7 @@ def test_a_region_forms_by_itself_under_the_unit(machine):
         # The start does not wait for the other peer.
         systemctl start keyward
         systemd-run keyward server --config /root/other/keyward.toml
+        keyward cluster found --endpoint localhost:7100,localhost:7101 --secret-file keys/bootstrap.secret
         keyward cluster claim --endpoint localhost:7100 --secret-file keys/bootstrap.secret --key keys/operator.key --out keys""")
     variables = "KEYWARD_ENDPOINTS=localhost:7100 KEYWARD_CA=keys/ca.pem KEYWARD_OPERATOR_KEY=keys/operator.key"
     status = f"{variables} KEYWARD_OPERATOR_CERT=keys/certificate.pem keyward cluster status --check"
@@ -191,7 +193,7 @@ def test_the_steps_of_the_kubernetes_page_end_with_a_healthy_plugin(machine):
     page = (ROOT / "docs/develop/kubernetes-secrets.md").read_text()
     create_key, create_user, start = re.findall(r"(?s)```sh\n(.*?)```", page)[:3]
     machine.run(
-        f"keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}"
+        f"keyward cluster init --keys-may-be-lost --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}"
     )
     key = re.search(r"key/([\w-]+)", machine.run(USER + create_key))[1]
     machine.run(f"sed s/KEY_ID/{key}/ /usr/share/keyward/kubernetes-plugin/policy.json >policy.json")
@@ -207,7 +209,7 @@ def test_the_steps_of_the_page_on_disks_end_with_a_server_that_advertises(machin
     page = (ROOT / "docs/develop/disks.md").read_text()
     create_user, start, add = re.findall(r"(?s)```sh\n(.*?)```", page)[:3]
     machine.run(
-        f"keyward cluster init --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}"
+        f"keyward cluster init --keys-may-be-lost --operator-out /etc/keyward --root file --address localhost:7100; systemctl start keyward\n{USER}{CREATE_KEY}"
     )
     machine.run(OPERATOR + create_user)
     machine.run(re.sub(r"kms-1.*", "localhost:7100", start).replace("10.1.0.0/16", "127.0.0.1").replace("7500", "80"))

@@ -171,6 +171,7 @@ def test_a_production_directory_is_refused(dev):
         dev.binary,
         "cluster",
         "init",
+        "--keys-may-be-lost",
         "--root=file",
         f"--operator-out={config.parent}",
         "--config",

@@ -151,10 +151,10 @@ def test_a_production_region_refuses_a_link_with_a_development_region(dev):
     (directory := dev.directory / "production").mkdir()
     with open_site(dev.binary, directory) as site:
         production = site.machine().initialize()
-        assert "is a development Region" in production.fails(f"region add {bundle}")
+        assert "is a development Region" in production.fails(f"region add {bundle} --wide")
         bundle.write_text(production.run("region peer-bundle --output=table").stdout)
         with pytest.raises(AssertionError, match="cannot link with a production Region"):
-            dev.keyward("region", "add", bundle)
+            dev.keyward("region", "add", bundle, "--wide")
 
 
 def test_a_region_with_a_link_to_the_outside_is_not_opened_to_everybody(dev):
@@ -166,7 +166,7 @@ def test_a_region_with_a_link_to_the_outside_is_not_opened_to_everybody(dev):
     assert post(dev, "clock", advance="400d") == 200
     stop(up)
     up, _ = publish(dev, "--control")
-    dev.keyward("region", "add", bundle)
+    dev.keyward("region", "add", bundle, "--wide")
     stop(up)
     for option in ["--any-credentials", "--control"]:
         assert "has a link with ap-south-1" in dev.up_fails(dev.data, f"--listen=127.0.0.1:{dev.base + 10}", option)

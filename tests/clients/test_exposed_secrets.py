@@ -47,7 +47,7 @@ def start(site, name):
 
 def found(site, name, region):
     """Returns the operator of a new Region, whose `admin` manages and uses keys."""
-    site.nobody(f"cluster init --root file --region {region} {site.first_machine(name)}")
+    site.nobody(f"cluster init --keys-may-be-lost --root file --region {region} {site.first_machine(name)}")
     operator = start(site, name)
     operator(f"principal create {IAM}:user/{name} --kind administrator --kind user --out {name}-admin")
     operator.admin = operator.person(f"{name}-admin")
@@ -56,7 +56,7 @@ def found(site, name, region):
 
 def give_bundle(source, target):
     (source.regions.data / "bundle").write_text(source.run("region peer-bundle").stdout)
-    return target.run("region add bundle").stderr
+    return target.run("region add bundle --wide").stderr
 
 
 def back_up(operator):
@@ -282,7 +282,7 @@ def test_the_old_secrets_forge_nothing_and_the_rest_is_listed(site):
 def test_the_replacement_always_needs_a_second_person(site):
     eu = found(site, "eu", REGION)
     eu(f"principal create {IAM}:user/second --kind operator --out second")
-    eu("approval require DisableKey")
+    eu("approval require --allow-gaps DisableKey")
     approval = eu.asks("secrets replace --yes")
     assert status(eu)["State"] == "none"
     eu.person("second")(f"approval approve {approval}")

@@ -285,7 +285,7 @@ def test_the_two_person_rule_guards_offers_and_not_revocations_and_shows_no_cred
     doomed = create_store(kms, "doomed", register(dev, token, label="doomed"))
     dev(f"principal create {IAM}:user/second --kind operator --out second")
     second = dev.person("second")
-    dev("approval require Access Destruction")
+    dev("approval require --allow-gaps Access Destruction")
     try:
         new = next(CLUSTERS)
         for words in [

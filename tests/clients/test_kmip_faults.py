@@ -259,7 +259,7 @@ def test_a_client_waits_for_its_quota_and_a_new_one_for_a_second_person(binary):
         site(f"principal create {administrator.arn} --kind administrator --out administrator")
         given = Client(site)
         given.keyward(f"client remove {given.name}")
-        site("approval require Access")
+        site("approval require --allow-gaps Access")
         # The second person makes up for a missing kms:Decrypt, and an approval outlasts a new voucher.
         for person, client_name, options in [
             (site, "new", ""),

@@ -274,7 +274,7 @@ def test_one_operator_cannot_change_a_link_under_the_two_person_rule(binary, tmp
             "--out",
             tmp_path / "second",
         )
-        regions.keyward("approval", "require", "ScheduleKeyDeletion")
+        regions.keyward("approval", "require", "--allow-gaps", "ScheduleKeyDeletion")
         bundle = tmp_path / "bundle"
         bundle.write_text(regions.keyward("region", "peer-bundle", region=OTHER_REGION))
         options = ["--accounts", OTHER_ACCOUNT, "--keys", "all"]

@@ -61,7 +61,7 @@ def test_a_thief_with_the_disk_of_a_node_gets_no_key(site, root):
 
     # The thief runs the disk on another machine, with a root of their own.
     thief, spare = site.machine(), site.machine()
-    spare("cluster init --operator-out .")
+    spare("cluster init --keys-may-be-lost --operator-out .")
     shutil.copy(spare.directory / "root.key", thief.directory)
     shutil.copytree(victim.directory, thief.directory, dirs_exist_ok=True, ignore=lambda *_: ["keyward.toml", "log"])
     shutil.copytree(victim.directory / "data/log", thief.directory / "data/log")
@@ -181,7 +181,7 @@ def test_locked_nodes_can_only_pass_on_shares(site):
         roots[number] = add_root_in_shares(first, number, node)
         first(f"root remove {number} {file['Root']}")
     keys = {number: presented_key(node.aws) for number, node in nodes.items()}
-    assert "nobody could unlock the Region" in first.fails("approval require SubmitShare")
+    assert "nobody could unlock the Region" in first.fails("approval require --allow-gaps SubmitShare")
 
     unlock_key = (nodes[2].directory / "data/unlock-key.pem").read_bytes()
     assert clear_keys(nodes[2].directory) == {certified_key(unlock_key)} != {keys[2]}
@@ -214,7 +214,7 @@ def test_no_removal_locks_a_region_whose_rule_guards_shares(site):
     for number in [2, 3]:
         add_root_in_shares(first, number, nodes[number])
     first(f"root remove 3 {files[3]}")
-    first("approval require SubmitShare")
+    first("approval require --allow-gaps SubmitShare")
 
     def approved(command):
         result = first.run(command)

@@ -152,7 +152,7 @@ def guardians(regions):
 def test_the_two_person_rule_guards_what_a_provider_accepts(dev, issuer, guardians, url, rule):
     administrator, second = guardians
     administrator(f"oidc-provider create {url} --client-id a")
-    dev(f"approval require {rule}")
+    dev(f"approval require --allow-gaps {rule}")
     try:
         changes = [f"create {url}/b --client-id a --keys-file keys.json", f"update {url} --ca-file ca.crt"]
         if rule != "UpdateOpenIDConnectProviderKeys":
@@ -197,7 +197,7 @@ def test_an_approval_covers_one_url_with_an_at_sign(dev, guardians, url):
     administrator, second = guardians
     test, prod = (f"oidc-provider create {url}/@{tenant} --client-id a" for tenant in ["test", "prod"])
     iam = dev.aws("iam", dev(f"access-key create {administrator.arn}"))
-    dev("approval require Access")
+    dev("approval require --allow-gaps Access")
     try:
         approval = administrator.asks(test)
         second("approval approve", approval)

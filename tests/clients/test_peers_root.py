@@ -2,6 +2,7 @@
 
 import itertools
 import shutil
+import subprocess
 import time
 from datetime import datetime
 
@@ -98,6 +99,16 @@ def test_a_running_node_repairs_its_splits(fleet):
         wait_until(lambda: splits.read_bytes() != old)
 
 
+def test_a_node_that_cannot_write_its_splits_fails_the_check(fleet):
+    fleet.found(HOSTS, "")
+    splits = data(fleet, FIRST) / "splits"
+    # The node may create the file again between the two steps.
+    wait_until(lambda: subprocess.run(f"rm {splits}; mkdir {splits}", shell=True, check=False).returncode == 0)
+    wait_until(lambda: "cannot write its splits" in fleet.run("cluster status --check", None, **fleet.variables()).stderr)
+    splits.rmdir()
+    fleet.until_whole(3)
+
+
 def test_nodes_unlock_each_other_with_expired_certificates(fleet):
     fleet.found(HOSTS, "", "tls.certificate_seconds = 10\n")
     decrypts = new_ciphertext(fleet)
@@ -140,7 +151,7 @@ def test_a_founding_survives_crashes(fleet):
 def test_a_new_recovery_key_replaces_the_roots_and_unlocks_a_lone_survivor(fleet):
     fleet.found(HOSTS, "")
     decrypts, before = new_ciphertext(fleet), roots(fleet)
-    assert "only the recovery key" in refusal(fleet, "recovery-key remove")
+    assert "only the recovery key" in refusal(fleet, "recovery-key remove --keys-may-be-lost")
     fleet.operator("recovery-key create new.key")
     fleet.operator("recovery-key set new.key.pub")
     wait_until(lambda: not roots(fleet) & before)
@@ -330,7 +341,7 @@ def test_one_node_needs_a_choice_and_a_joining_node_gets_peers(fleet):
         return f"--config {fleet.config(host)} --data {data(fleet, host)}"
 
     fleet("cluster prepare mine")
-    init, public = f"cluster init {machine(FIRST)}", "--operator-public-key mine/operator.pub"
+    init, public = f"cluster init --keys-may-be-lost {machine(FIRST)}", "--operator-public-key mine/operator.pub"
     assert "whoever has the disk has every key" in fleet.fails(f"{init} {public}", 2)
     assert "must not stay on a node" in fleet.fails(f"{init} --root peers", 2)
     assert "--recovery-key" in fleet.fails(f"{init} {public} --root peers", 2) and fleet.files(FIRST) == {}

@@ -63,7 +63,7 @@ class Cluster:
 
     def __enter__(self):
         first = self.nodes[0]
-        first.set_up("init", "--root=file", "--operator-out", self.directory)
+        first.set_up("init", "--keys-may-be-lost", "--root=file", "--operator-out", self.directory)
         for node in self.nodes:
             if node is not first:
                 node.set_up("join", input=self.succeeds("operator", "cluster", "invite")["Token"])

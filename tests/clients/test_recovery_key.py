@@ -87,7 +87,7 @@ def site(binary, module_directory):
 @pytest.fixture(scope="module")
 def lost(site):
     """A Region whose machines are gone, after rotations of its domain key and removals of nodes."""
-    site.nobody(f"cluster init --root file --region {REGION} {site.first_machine('first')}")
+    site.nobody(f"cluster init --keys-may-be-lost --root file --region {REGION} {site.first_machine('first')}")
     shutil.copy(site.data / "first/ca.pem", site.data / "first-ca.pem")
     with site.running("first") as operator:
         operator(f"principal create {IAM}:user/admin --kind administrator --kind user --out admin")
@@ -125,7 +125,7 @@ def lost(site):
 def forger(site, lost):
     """The operator of another Region of the same name, which has the public part too."""
     site.unpin("whole.key.pub", "unpinned.pub")
-    site.nobody(f"cluster init --root file --region {REGION} {site.first_machine('forger')}")
+    site.nobody(f"cluster init --keys-may-be-lost --root file --region {REGION} {site.first_machine('forger')}")
     with site.running("forger") as forger:
         assert "pins another authority" in forger.fails("recovery-key set whole.key.pub")
         assert forger("recovery-key set unpinned.pub")["Fingerprint"] == lost.fingerprint
@@ -171,14 +171,14 @@ def test_a_restore_uses_the_configuration_in_the_environment(site, lost):
 
 
 def test_a_key_is_created_with_its_region(site):
-    site.nobody(f"cluster init --root file --recovery-key born.key {site.first_machine('born')}")
+    site.nobody(f"cluster init --keys-may-be-lost --root file --recovery-key born.key {site.first_machine('born')}")
     with site.running("born") as operator:
         assert not operator("recovery-key show")["Set"].startswith("1970")
         operator("snapshot save born.snapshot")
     assert site.nobody("snapshot verify born.snapshot --recovery-key born.key")["Restores"]
     for file, cause in [("born.key", "belongs offline"), ("born.key.pub", "another Region")]:
         assert cause in site.nobody.fails(
-            f"cluster init --root file --recovery-key {file} {site.first_machine('twin')}", status=FAILED
+            f"cluster init --keys-may-be-lost --root file --recovery-key {file} {site.first_machine('twin')}", status=FAILED
         )
         assert (site.data / file).exists()
 
@@ -242,7 +242,7 @@ def test_tombstones_end_a_recovery_key_that_was_removed(site, lost):
     site.nobody(f"snapshot restore whole.snapshot --recovery-key whole.key {site.first_machine('later')}")
     with site.running("later") as operator:
         operator("snapshot save kept.snapshot")
-        assert operator("recovery-key remove")["Removed"] == lost.fingerprint
+        assert operator("recovery-key remove --keys-may-be-lost")["Removed"] == lost.fingerprint
         assert operator("snapshot save removed.snapshot")["RecoveryKey"] is None
     restore = "snapshot restore whole.snapshot --recovery-key whole.key"
     assert (
@@ -294,7 +294,7 @@ def test_setting_and_removing_need_a_second_person_and_are_recorded(site, forger
     forger(f"principal create {IAM}:user/second --kind operator --out colleague")
     second, fingerprint = forger.person("colleague"), forger("recovery-key create guarded.key")["Fingerprint"]
     assert "belongs offline" in forger.fails("recovery-key set guarded.key", status=FAILED)
-    forger("approval require DisableKey")
+    forger("approval require --allow-gaps DisableKey")
     for command, event in [("set guarded.key.pub", "SetRecoveryKey"), ("remove", "RemoveRecoveryKey")]:
         before = forger("recovery-key show")
         approval = forger.asks(f"recovery-key {command}")

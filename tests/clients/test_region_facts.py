@@ -120,7 +120,7 @@ def test_an_address_may_end_with_a_dot(binary, tmp_path):
         ip link set lo up; mount --bind hosts /etc/hosts
         trap 'kill $(jobs -p)' EXIT
         node() { echo "--config $1/keyward.toml --data $1/data --address kms-$1.test.:710$1"; }
-        $0 cluster init --root file --region eu-west-1 $(node 1) --operator-out .
+        $0 cluster init --keys-may-be-lost --root file --region eu-west-1 $(node 1) --operator-out .
         $0 server --config 1/keyward.toml &
         export KEYWARD_ENDPOINTS=kms-1.test.:7101 KEYWARD_CA=1/ca.pem KEYWARD_CERT=operator.pem KEYWARD_KEY=operator.key
         until $0 cluster status --check; do sleep 0.2; done

@@ -55,7 +55,7 @@ def lost(binary):
             dev(f"oidc-provider delete {providers[name]}")
         dev("oidc-provider create https://recreated.example --client-id b")
         dev(f"principal create {IAM}:user/second --kind operator --out second")
-        dev("approval require ScheduleKeyDeletion")
+        dev("approval require --allow-gaps ScheduleKeyDeletion")
         dev.asks(f"key schedule-deletion {key}")
         dev("snapshot save later.snapshot")
         regions._stop()

@@ -68,7 +68,7 @@ def test_a_rehearsal_has_no_links_and_needs_no_second_person(regions):
     dev, peer = (Person(regions, regions.env[name]) for name in [REGION, OTHER_REGION])
     ciphertext = encrypt(dev, replicated_key(peer, dev))
     dev(f"principal create {IAM}:user/second --kind operator --out second")
-    dev("approval require ScheduleKeyDeletion")
+    dev("approval require --allow-gaps ScheduleKeyDeletion")
     dev("snapshot save guarded.snapshot")
     with reserve_ports() as ports:
         site = Site(regions.binary, regions.data, ports.getsockname()[1] + 1)

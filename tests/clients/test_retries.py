@@ -407,7 +407,7 @@ def test_a_retry_needs_no_second_approval(aws, twice, dev):
         approval = re.search(r"approval approve (\w{16})", error_of(call, KeyId=key)["Message"])[1]
         approver("approval approve", approval)
 
-    dev("approval require DisableKey ScheduleKeyDeletion")
+    dev("approval require --allow-gaps DisableKey ScheduleKeyDeletion")
     try:
         approve(direct.disable_key)
         twice("kms").disable_key(KeyId=key)

@@ -100,7 +100,7 @@ def test_a_service_that_throttles_and_is_slow_is_a_healthy_root(binary, site, tm
 def test_a_region_starts_unattended_while_its_key_is_usable(site, service):
     root = {"provider": "aws-kms"} | options(service, "root.kms", credentials_file=None)
     node = site.machine(root, hsm={"root_grace_seconds": 1})
-    assert "the environment has no credentials" in node.fails("cluster init --operator-out .")
+    assert "the environment has no credentials" in node.fails("cluster init --keys-may-be-lost --operator-out .")
     node.variables = {
         "AWS_ACCESS_KEY_ID": service.access_key["AccessKeyId"],
         "AWS_SECRET_ACCESS_KEY": service.access_key["SecretAccessKey"],

@@ -118,11 +118,13 @@ def test_a_region_is_founded_and_joined_with_tpm_roots(site, tpm):
     first(f"cluster prepare {files}")
     first.variables = {
         "KEYWARD_BOOTSTRAP_PEERS": first.address,
+        "KEYWARD_BOOTSTRAP_KEYS_MAY_BE_LOST": "true",
         "KEYWARD_BOOTSTRAP_SECRET_FILE": f"{files}/bootstrap.secret",
         "KEYWARD_BOOTSTRAP_OPERATOR_KEY": f"{files}/operator.pub",
     }
     first.launch()
     first.operator = files
+    first(f"cluster found --secret-file {files}/bootstrap.secret")
     claimed = first.run(
         f"cluster claim --secret-file {files}/bootstrap.secret --key {files}/operator.key --out {files}"
     )
@@ -159,7 +161,7 @@ def test_a_new_root_needs_a_choice_of_the_boot_state_and_an_existing_one_does_no
     assert "--any-boot-state" in node.fails(without_choice) and not path.exists()
     first = site.machine(undecided)
     assert (
-        "pcrs = [0, 7]" in first.fails("cluster init --operator-out .") and not (first.directory / "root.tpm").exists()
+        "pcrs = [0, 7]" in first.fails("cluster init --keys-may-be-lost --operator-out .") and not (first.directory / "root.tpm").exists()
     )
     node(f"snapshot save {tmp_path}/snapshot")
     plan = f"snapshot restore {tmp_path}/snapshot --roots-of {node.directory}/keyward.toml --allow-running-region --dry-run"

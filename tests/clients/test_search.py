@@ -496,7 +496,7 @@ def test_the_two_person_rule(regions, dev, tmp_path):
     """It stays on, so this test comes last."""
     key, user = dev.key(), dev.user(allow("kms:*"))
     regions.keyward("principal", "create", f"{IAM}:user/second", "--kind", "operator", "--out", tmp_path / "second")
-    regions.keyward("approval", "require", "DisableKey")
+    regions.keyward("approval", "require", "--allow-gaps", "DisableKey")
     found = permissions(user, "kms:DisableKey", "kms:EnableKey", key=key)
     assert {action: (one["Allowed"], one["NeedsApproval"]) for action, one in found.items()} == {
         "kms:DisableKey": (True, True),

@@ -91,6 +91,26 @@ def test_a_volume_opens_until_its_name_is_disabled_also_with_a_former_key(site, 
     assert "no name 'db'" in site.fails("tang disable db", status=1)
 
 
+def test_enabling_a_name_leaves_a_key_disabled_that_was_disabled_alone(site, tmp_path):
+    stolen = new_volume(site, site.server.address, tmp_path, "theft")
+    former = [it["KeyId"] for it in site("key search --tag tang-name=theft")["Keys"]]
+    current = Volume(tmp_path, f"http://{site.server.address}/theft", site("tang rotate theft")["Thumbprint"])
+    for key in former:
+        site(f"key disable {key}")
+    for _ in range(2):
+        site("tang disable theft")
+        assert not current.opens()
+        [report] = site("tang enable theft")["Regions"]
+        assert all(f"{key} stays disabled" in report["Report"] for key in former) and len(former) == 2
+        site("tang rotate theft")
+        assert current.opens() and not stolen.opens()
+
+
+def test_a_server_on_a_network_serves_only_named_ones(site):
+    refused = site.fails("tang serve --listen 0.0.0.0:1", status=2)
+    assert "name the networks of your machines with --allow" in refused
+
+
 def test_the_server_uses_no_other_key_and_nobody_else_uses_its_keys(binary, site, tmp_path):
     site("tang add own")
     unlock, foreign = Unlock(site.server.address, "own"), site("key create --spec ECC_NIST_P521 --usage KEY_AGREEMENT")
@@ -150,7 +170,7 @@ def test_a_rotation_continues_after_each_approval(binary, tmp_path):
         site = Site(regions, REGION)
         before = site("tang add guarded")["Thumbprint"]
         site(f"principal create {site.person('second').arn} --kind operator --out second")
-        site("approval require UpdateAlias")
+        site("approval require --allow-gaps UpdateAlias")
         for _ in range(2):
             site.person("second")(f"approval approve {site.asks('tang rotate guarded')}")
         after = site("tang rotate guarded")

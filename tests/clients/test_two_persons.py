@@ -80,7 +80,7 @@ def rule(first):
     second = first.person("second")
 
     def switch_on(operations="DisableKey"):
-        first(f"approval require {operations}")
+        first(f"approval require --allow-gaps {operations}")
         return second
 
     yield switch_on
@@ -165,7 +165,7 @@ def test_an_operator_does_not_approve_through_a_certificate_that_he_obtained(fir
 def test_changing_the_rule_does_not_separate_people(first, rule):
     second, name = rule(), new_name()
     approved(first, second, f"principal renew {second.arn} --out {name}")
-    approved(first, second, "approval require EnableKey")
+    approved(first, second, "approval require --allow-gaps EnableKey")
     copy = first.person(name)
     assert SAME_PERSON in copy.fails("approval approve", first.asks("approval off"))
     copy.asks(f"principal disable {second.arn}")
@@ -300,7 +300,7 @@ def test_groups_name_calls_by_their_effect(first, rule):
     first(f"key import {key} material --days 9")
     assert not (first.regions.data / "material.pending").exists()
 
-    approved(first, second, "approval require Destruction")
+    approved(first, second, "approval require --allow-gaps Destruction")
     first.asks(f"key schedule-deletion {own}")
     first.asks(f"key delete-material {key}")
     first(f"alias delete {alias}")

@@ -436,7 +436,7 @@ class TestThreeNodes:
     @contextlib.contextmanager
     def rule(self, world, operation):
         second = world.operator.person("second")
-        world.operator(f"approval require {operation}")
+        world.operator(f"approval require --allow-gaps {operation}")
         try:
             yield second
         finally:

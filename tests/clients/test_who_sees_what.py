@@ -100,7 +100,7 @@ def plant(world, everybody):
             for command in ["disable", "enable"]:
                 site(f"principal {command} {OTHER_IAM}:user/plain")
             site(f"region trust {OTHER_REGION} --accounts {ACCOUNT},{OTHER_ACCOUNT} --keys replicated")
-            site(f"approval require Destruction Access --approver {IAM}:user/admin")
+            site(f"approval require --allow-gaps Destruction Access --approver {IAM}:user/admin")
         for number, (arn, actor) in enumerate(actors.items()):
             suffix = f"{number}{has_rule:d}"
             calls = [*iam_changes("other", OTHER_ACCOUNT, suffix, keeps=number == 0)]

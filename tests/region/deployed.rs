@@ -16,7 +16,7 @@ async fn a_region_set_up_with_the_shipped_files_survives_a_network_failure() {
     machines.initialize_region();
     // A second `cluster init` on the same machine fails, and changes nothing.
     let first = machines.config(1).display().to_string();
-    let again = machines.run(1, &["cluster", "init", "--config", &first]);
+    let again = machines.run(1, &["cluster", "init", "--keys-may-be-lost", "--config", &first]);
     assert!(String::from_utf8_lossy(&again.stderr).contains("this machine has a node"));
     let created =
         machines.run_ok(1, &["--output", "json", "key", "create", "--alias", "alias/app"]);

@@ -209,7 +209,10 @@ impl Machines {
         let config = |machines: &Self, node| machines.config(node).display().to_string();
         let out = format!("--operator-out={}", self.etc(1).display());
         let key = format!("--recovery-key={}", self.dir.path().join("recovery.key").display());
-        self.run_ok(1, &["cluster", "init", &out, &key, "--config", &config(self, 1)]);
+        self.run_ok(
+            1,
+            &["cluster", "init", "--keys-may-be-lost", &out, &key, "--config", &config(self, 1)],
+        );
         self.start(1);
         self.run_ok(1, &["root", "unlock", &self.advertised_address(1), &key]);
         for node in 2..=3 {

@@ -39,7 +39,7 @@ NOT_RUN = {
     "keyward audit tail": "it does not end, and prints the records of `audit query`",
     "keyward root (add|rotate) (peers|passphrase|pkcs11|shamir|tpm|aws-kms)": "it prints the same as with `file`",
     "keyward root move-to-peers": "it prints the same as `root list`",
-    "keyward root (unlock|accept-files)": "it prints no fields",
+    "keyward (root unlock|risk accept)": "it prints no fields",
 }
 # Its promise is broken on a fast machine and on a slow one.
 DRILL = f"""
@@ -58,7 +58,7 @@ BOOTSTRAP = """
 node = {{ region = "{region}", listen = "{address}", data = "data" }}
 tls = {{ certificate = "node.pem", private_key = "node.key", authority = "ca.pem" }}
 root = {{ provider = "file", path = "root.key" }}
-bootstrap = {{ peers = ["{address}"], secret_file = "bootstrap.secret", operator_key = "operator.pub" }}
+bootstrap = {{ peers = ["{address}"], secret_file = "bootstrap.secret", operator_key = "operator.pub", keys_may_be_lost = true }}
 """
 DESCRIPTION = """
 region = "{region}"
@@ -413,13 +413,13 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
         snapshot save snapshot
         backup run --to store
         backup status
-        backup rule lift --reason tour
+        backup rule lift --keys-may-be-lost --reason tour
         backup list --from store
         backup verify --from store
         backup fetch --from store --snapshot fetched.snapshot --audit fetched
         backup rehearse --from store --recovery-key recovery.key
         backup restore --from store --recovery-key recovery.key --rehearsal {COPY}
-        recovery-key remove
+        recovery-key remove --keys-may-be-lost
         snapshot show snapshot
         snapshot verify snapshot --config {config}
     """)
@@ -427,7 +427,7 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
 
 def approvals(k: Shell, key: str) -> None:
     k(f"principal create {USER}/second --kind operator --out second")
-    k(f"approval require DisableKey --approver {USER}/bob")
+    k(f"approval require --allow-gaps DisableKey --approver {USER}/bob")
     for decision, command in [("deny", f"key disable {key}"), ("approve", "approval off")]:
         approval = re.search(r"approval id (\w+)", k(command, status=3)["Error"]["Message"])[1]
         k(f"approval justify {approval} needed")
@@ -454,7 +454,7 @@ def replication(k: Shell, regions: Regions) -> None:
     k(f"key wait-for {change}", **other)
     k(f"region status --change {change}")
     k(f"key show {key}")
-    k(f"key schedule-deletion {key}")
+    k(f"key schedule-deletion {key} --this-region")
     k(f"key show {key}")
     k(f"key cancel-deletion {key}")
     k(f"key disable {key} --all-regions")
@@ -481,7 +481,7 @@ def replication(k: Shell, regions: Regions) -> None:
     reopened = k(f"key policy show {key}")
     k.write("reopened.json", json.dumps(reopened))
     k.write("closed.json", json.dumps(reopened | {"Id": "keyward-closed-1"}))
-    k(f"key policy put {key} closed.json")
+    k(f"key policy put {key} closed.json --this-region")
     k(f"key reopen {key} reopened.json")
     # Only now, because the bundle has the nodes' own addresses, past the proxies that cut the link.
     k(f"region add bundle --accounts {ACCOUNT} --keys all")
@@ -491,6 +491,7 @@ def replication(k: Shell, regions: Regions) -> None:
     k("region add bundle")
     k(f"region promote --lost {OTHER_REGION} --force")
     k(f"region forget {OTHER_REGION}")
+    k("risk list")
 
 
 @contextlib.contextmanager
@@ -518,7 +519,7 @@ def cluster(k: Shell) -> None:
         config = "--config one/keyward.toml"
         addresses = f"--address {first} --listen {first}"
         k(
-            f"cluster init --root file --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out ."
+            f"cluster init --keys-may-be-lost --root file --region {REGION} {config} --data {k.directory}/one/data {addresses} --operator-out ."
         )
         k.env = {"KEYWARD_ENDPOINTS": first, "KEYWARD_CA": "one/ca.pem", **signed_by("operator")}
         k(f"config check {config}")
@@ -561,6 +562,7 @@ def bootstrap(k: Shell) -> None:
         address = f"127.0.0.1:{ports.getsockname()[1] + 1}"
         k.write("three/keyward.toml", BOOTSTRAP.format(address=address, region=REGION))
         with node(k, "three"):
+            k(f"cluster found --endpoint {address} --secret-file three/bootstrap.secret")
             files = "--secret-file three/bootstrap.secret --key three/operator.key --out claimed"
             k(f"cluster claim --endpoint {address} {files}")
 

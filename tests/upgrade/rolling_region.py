@@ -39,6 +39,8 @@ class Binary:
         self.env = without_settings()
         # These nodes restart alone, and the release has neither another default nor the option.
         self.file_root = ["--root=file"] if name == "new" else []
+        self.without_backups = ["--keys-may-be-lost"] if name == "new" else []
+        self.wide = ["--wide"] if name == "new" else []
 
     def run(self, *arguments, stdin=""):
         command = [self.path, *map(str, arguments)]
@@ -133,7 +135,7 @@ class Region:
     def set_up(self, binary, size):
         first = self.add_machine()
         options = ["--region", self.name, "--operator-out", self.directory, *first.setup_options()]
-        first.id = binary.succeeds("cluster", "init", *options, *binary.file_root)["NodeId"]
+        first.id = binary.succeeds("cluster", "init", *options, *binary.file_root, *binary.without_backups)["NodeId"]
         self.ca = self.directory / "ca.pem"
         self.ca.write_bytes((first.directory / "ca.pem").read_bytes())
         self.operator = Identity.read(self.directory / "operator")
@@ -169,7 +171,7 @@ class Region:
         for here, there in [(self, other), (other, self)]:
             bundle = binary.run("region", "peer-bundle", *there.connection())
             assert bundle.returncode == 0, bundle.stderr
-            binary.succeeds("region", "add", "-", *here.connection(), stdin=bundle.stdout)
+            binary.succeeds("region", "add", "-", *binary.wide, *here.connection(), stdin=bundle.stdout)
 
     def servers(self):
         """Returns the servers that are in service."""

@@ -67,7 +67,7 @@ def configure(node):
 
 def initialize(node):
     configure(node)
-    node("cluster", "init", "--config", node.config, "--region", node.region, "--operator-out", node.directory)
+    node("cluster", "init", "--keys-may-be-lost", "--config", node.config, "--region", node.region, "--operator-out", node.directory)
     node.start()
     create_caller(node, "admin")
 
@@ -144,7 +144,7 @@ def test_every_ca_file_and_every_caller_outlives_five_removals(region):
     initialize(later)
     assert set(failing_clients(node, later.directory / "ca.pem", timeout=1)) == {"openssl", "python", "node", "rustls"}
     for here, there in [(node, later), (later, node)]:
-        here("region", "add", "-", stdin=there.text("region", "peer-bundle", "--output", "table"))
+        here("region", "add", "-", "--wide", stdin=there.text("region", "peer-bundle", "--output", "table"))
     wait_until(lambda: later.succeeds("key", "list", caller=callers[-1]))
     wait_until(lambda: all(later.succeeds("key", "list", caller=caller) for caller in callers))
 

@@ -31,6 +31,8 @@ def test_the_roots_move_once_the_upgrade_is_finalized_and_an_earlier_backup_rest
     first(FINALIZE)
     wait_until(lambda: all(REPLACED in node.log.read_text() for node in nodes))
     wait_until(lambda: "root move-to-peers" in first.run("cluster status --check").stderr)
+    assert "risk no-backup-rule" in first.fails("cluster status --check")
+    first("risk accept no-backup-rule")
     listed = first("root move-to-peers")["Roots"]
     assert [(it["Root"].split(":")[0], it["FreshDisk"]) for it in listed] == [("peers", False)] * 3
     for node in nodes:

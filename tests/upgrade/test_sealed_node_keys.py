@@ -93,6 +93,6 @@ def test_finalizing_does_not_lock_a_region_whose_rule_guards_shares(site, binary
         node(f"root submit-share 1 {root}", stdin=share)
     node.wait_for("shamir:", "healthy")
     node(f"root remove 1 {file['Root']}")
-    node("approval require SubmitShare")
+    node("approval require --allow-gaps SubmitShare")
     assert "nobody could unlock the Region" in node.fails(FINALIZE)
     assert node("cluster upgrade status")["RegionVersion"] == 18

@@ -316,6 +316,7 @@ def test_a_data_directory_of_a_later_version_is_rejected(empty, command):
     node(
         "cluster",
         "init",
+        "--keys-may-be-lost",
         "--root=file",
         "--operator-out=.",
         "--config",

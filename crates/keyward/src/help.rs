@@ -17,7 +17,7 @@ const GROUPS: [(&str, &str, &str); 6] = [
     (
         "Operate",
         "setup cluster backup region quota diagnose",
-        "server config root recovery-key snapshot secrets hsm",
+        "risk server config root recovery-key snapshot secrets hsm",
     ),
     ("Test", "fault drill bench", ""),
 ];

@@ -13,6 +13,9 @@ scaleDown: ""
 recoveryKey: ""
 # true: found the Region without one. Its backups are then lost together with the nodes' volumes.
 withoutRecoveryKey: false
+# true: found the Region although no store outside the cluster gets each change. Otherwise set backup.s3, or
+# backup.volume.existingClaim.
+keysMayBeLost: false
 
 image:
   repository: keyward
@@ -22,7 +25,8 @@ image:
   pullSecrets: []       # names of Secrets
 
 bootstrap:
-  # Whether nodes that are all empty found a Region. Set it to false once yours exists. That restarts no pod.
+  # Whether `helm install` founds a Region. With `helm template` or Argo CD, each run counts as an installation, so set
+  # this to false once yours exists. That restarts no pod.
   found: true
   # A Secret with bootstrap.secret, operator.pub and backup.pub, as `keyward cluster prepare` writes them.
   # Default: the chart generates them and their private keys, which needs `helm install` and not `helm template`.
@@ -72,7 +76,7 @@ auditStorage:
 backup:
   enabled: true
   # A Deployment stores each change. A Region that is founded with this and a recoveryKey has the backup rule: it uses a new
-  # key only once that is stored. Before you switch this off, run `keyward backup rule lift`.
+  # key only once that is stored. Before you switch this off, run `keyward backup rule lift --keys-may-be-lost`.
   follow: true
   schedule: "0 * * * *"
   # null: the default of `keyward backup run`.

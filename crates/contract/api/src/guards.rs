@@ -26,6 +26,11 @@ impl Approval {
         (Self::InResealing, "Resealing"),
         (Self::InRestore, "Restore"),
     ];
+
+    /// Returns whether a rule with these names lets one person read or destroy a key.
+    pub fn leaves_gaps<'a>(names: impl Iterator<Item = &'a String> + Clone) -> bool {
+        !Self::GROUPS.iter().all(|(_, group)| names.clone().any(|name| name == group))
+    }
 }
 
 /// Whether a rehearsal serves an RPC, or why it does not.

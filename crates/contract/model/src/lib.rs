@@ -9,6 +9,7 @@
 //! * `key_type.rs` and `key_state.rs`: key specs, usages and algorithms; key states.
 //! * `key_store.rs`: the ids, types and connection states of custom key stores.
 //! * `root_kinds.rs` and `root_needs.rs`: the kinds of root, and the services that roots depend on.
+//! * `risk.rs`: the states in which keys can be lost, or used by others.
 //! * `error.rs`: AWS's error names, and Keyward's messages.
 //! * `reason.rs` and `ground.rs`: the typed reasons of errors, and of findings about policies.
 //! * `stored_texts.rs`: recovers both from the sentences of records and earlier nodes.
@@ -36,6 +37,7 @@ pub mod limits;
 pub mod lineage;
 mod old_names;
 mod reason;
+mod risk;
 pub mod root_kinds;
 pub mod root_needs;
 pub mod schema;
@@ -62,5 +64,6 @@ pub use key_type::{
 };
 pub use old_names::RENAMED_RPCS;
 pub use reason::Reason;
+pub use risk::{Risk, RiskTexts};
 pub use text::Text;
 pub use version::RegionVersion;

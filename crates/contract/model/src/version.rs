@@ -64,6 +64,8 @@ impl RegionVersion {
     pub const SEALED_NODE_KEYS: Self = Self(19);
     /// Nodes hold halves of each other's roots.
     pub const PEER_ROOTS: Self = Self(19);
+    /// The Region records who has accepted each risk.
+    pub const RISKS: Self = Self(19);
     /// An outside authority certifies only the principals that were created for one.
     pub const OUTSIDE_PRINCIPALS: Self = Self(19);
     /// The oldest version at which a Region serves calls. Only the code that reads and replays stored

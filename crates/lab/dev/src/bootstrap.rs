@@ -25,6 +25,7 @@ impl DevRegion {
             ca_private_key: authority.private_key().to_vec(),
             outside_authorities: Vec::new(),
             purpose: Some("dev".to_owned()),
+            ..Default::default()
         };
         retry::create(|| {
             operator.operator(Retry::IfUnsent, request.clone(), |mut c, r| async move {

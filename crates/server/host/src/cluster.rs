@@ -37,9 +37,14 @@ pub enum ClusterCommand {
   keyward cluster init --region eu-west-1 --address kms-1.example.com:7100 --root peers \\
     --operator-public-key operator.pub --recovery-key recovery.key.pub")]
     Init(InitArgs),
-    /// Create the secret and the keys with which nodes found a Region by themselves
+    /// Create the secret and the keys with which nodes found a Region
     #[command(after_help = "Example:\n  keyward cluster prepare region-files")]
     Prepare(PrepareArgs),
+    /// Let empty nodes with the section `[bootstrap]` found their Region. After a loss of all nodes, restore it instead
+    #[command(after_help = "Example:
+  keyward cluster found --secret-file bootstrap.secret \\
+    --endpoint kms-1.example.com:7100,kms-2.example.com:7100,kms-3.example.com:7100")]
+    Found(release::FoundArgs),
     /// Fetch the CA file and the certificate for --key from a Region that has formed by itself
     #[command(after_help = "Example:
   keyward cluster claim --endpoint kms-1.example.com:7100 --secret-file bootstrap.secret \\
@@ -89,6 +94,7 @@ pub async fn cluster(
     match command {
         ClusterCommand::Init(args) => init(args, format).await?,
         ClusterCommand::Prepare(args) => prepare(&args, format)?,
+        ClusterCommand::Found(args) => release::found(args, connect).await?,
         ClusterCommand::Claim(args) => claim(args, connect, format).await?,
         ClusterCommand::Recover(args) => Box::pin(args.run(connect, format)).await?,
         ClusterCommand::Resume(args) => resume(args, format).await?,

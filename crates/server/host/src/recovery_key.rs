@@ -128,7 +128,7 @@ fn print_created(format: Format, created: &Created) {
 }
 
 /// Sets the Region's recovery key.
-pub async fn register(client: &Client, public: &PublicPart) -> Result<(), Failure> {
+async fn register(client: &Client, public: &PublicPart) -> Result<(), Failure> {
     let request = v1::SetRecoveryKeyRequest {
         public_key: public.key.clone(),
         authority_sha256: public.pin.map(hex::encode),

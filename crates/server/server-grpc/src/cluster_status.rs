@@ -2,7 +2,7 @@
 
 use keyward_api::date;
 use keyward_proto::v1;
-use keyward_service::{ClusterStatus, DiskSpace};
+use keyward_service::{ClusterStatus, DiskSpace, RiskStatus};
 
 /// Returns the response of ClusterStatus.
 #[must_use]
@@ -77,5 +77,20 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
             })
             .collect(),
         signing_keys_end: cluster.signing_keys_end.map(date),
+        risks: cluster.risks.into_iter().map(risk_message).collect(),
+    }
+}
+
+fn risk_message(RiskStatus { id, acceptance, is_fault, access_keys }: RiskStatus) -> v1::Risk {
+    let texts = id.risk.texts();
+    v1::Risk {
+        name: texts.name.to_owned(),
+        subject: id.subject,
+        danger: texts.danger.to_owned(),
+        safe_way: texts.safe_way.to_owned(),
+        fault: is_fault,
+        accepted_by: acceptance.as_ref().map(|it| it.by.to_string()),
+        accepted_date: acceptance.map(|it| date(it.at)),
+        access_keys: access_keys.iter().map(|key| crate::region::exposed_key(key)).collect(),
     }
 }

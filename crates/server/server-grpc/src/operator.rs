@@ -59,7 +59,9 @@ impl Handlers {
             ca_private_key: zeroize::Zeroizing::new(request.ca_private_key.clone()),
             outside_authorities: request.outside_authorities.clone(),
             version: RegionVersion::NEWEST,
-            recovery_key: None,
+            recovery_key: request.recovery_key.clone(),
+            backup_rule: request.backup_rule,
+            keys_may_be_lost: request.keys_may_be_lost,
         })
     }
 }
@@ -224,8 +226,8 @@ impl Handlers {
         self.kms.cluster.unlock_node(call, r.node_id, r.address.clone()).await
     }
 
-    pub async fn accept_file_roots(&self, call: OperatorCall) -> Handled {
-        self.kms.cluster.accept_file_roots(call).await
+    pub async fn accept_risk(&self, call: OperatorCall, r: &v1::AcceptRiskRequest) -> Handled {
+        self.kms.cluster.accept_risk(call, &r.name, &r.subject).await
     }
 
     pub async fn transfer_leadership(

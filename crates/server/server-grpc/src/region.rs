@@ -56,11 +56,12 @@ fn history_message(report: HistoryReport) -> v1::DescribeHistoryResponse {
     }
 }
 
+pub(crate) fn exposed_key(key: &keyward_state::AccessKey) -> v1::ExposedAccessKey {
+    v1::ExposedAccessKey { access_key_id: key.id.clone(), arn: key.principal.to_string() }
+}
+
 fn exposed_message(exposed: &ExposedAccessKeys) -> v1::ExposedAccessKeys {
-    let entries = exposed.listed.iter().map(|key| v1::ExposedAccessKey {
-        access_key_id: key.id.clone(),
-        arn: key.principal.to_string(),
-    });
+    let entries = exposed.listed.iter().map(|key| exposed_key(key));
     v1::ExposedAccessKeys { entries: entries.collect(), count: exposed.count }
 }
 

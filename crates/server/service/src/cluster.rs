@@ -16,6 +16,7 @@ mod peer_roots;
 mod recovery_key;
 mod rehearsal;
 mod retirement;
+pub(crate) mod risks;
 pub(crate) mod root_needs;
 pub(crate) mod roots;
 mod sealing;
@@ -30,9 +31,11 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use keyward_authority::Authority;
-use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Timestamp};
+use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Risk, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, Initialization, Purpose, RegionVersion, Timers};
+use keyward_state::{
+    BackupCommand, Command, Initialization, Purpose, RegionVersion, RiskId, Timers,
+};
 
 use crate::access::call::OperatorCall;
 use crate::certificates::{Certificates, outside};
@@ -130,6 +133,8 @@ impl<E: NodeEnv> Cluster<E> {
         let authorities = outside::validate(&request.outside_authorities)?;
         if let Some(public_key) = &request.recovery_key {
             recovery_key::validate(public_key)?;
+        } else if request.backup_rule {
+            return Err(KmsError::validation("the backup rule needs a recovery key"));
         }
         let domain_key = self.host.hsm.generate_domain_key().await.map_err(|e| hsm_error(&e))?;
         let ca_private_key = self
@@ -162,6 +167,15 @@ impl<E: NodeEnv> Cluster<E> {
         }));
         self.host.change(call.deadline, command).await?;
         self.links.admit_as_initialized();
+        if request.backup_rule {
+            self.host.change_backup(call.deadline, BackupCommand::SetRule(true)).await?;
+        }
+        if request.keys_may_be_lost {
+            for risk in [Risk::NoRecoveryKey, Risk::NoBackupRule] {
+                let id = RiskId { risk, subject: String::new() };
+                self.record_acceptance(id, &call.caller.principal, call.deadline).await?;
+            }
+        }
         Ok(hex::encode(region_id))
     }
 }
@@ -187,4 +201,8 @@ pub struct InitializationRequest {
     pub version: RegionVersion,
     /// The public part of the recovery key.
     pub recovery_key: Option<Vec<u8>>,
+    /// Whether the backup rule is on from the start.
+    pub backup_rule: bool,
+    /// Whether the operator accepts a missing recovery key, and a backup rule that is off.
+    pub keys_may_be_lost: bool,
 }

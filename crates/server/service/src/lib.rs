@@ -72,6 +72,7 @@ pub use cluster::founding::{ClaimedCertificate, Founding};
 pub use cluster::joining::{InvitationBundle, JoinedNode};
 pub use cluster::last_backup::{SinceBackup, StoredBackup};
 pub use cluster::own_key::{NodeKeyStore, StoredKey, open_node_key};
+pub use cluster::risks::RiskStatus;
 pub use cluster::roots::{RootStore, StoredRoot};
 pub use cluster::snapshot::{SnapshotJob, snapshot_error, snapshot_of_stopped_node};
 pub use cluster::splits::Unlocker;

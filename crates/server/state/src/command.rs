@@ -796,8 +796,13 @@ pub enum Command {
     Object(#[serde(with = "crate::codec::Requires::<18>")] Box<crate::keys::ObjectCommand>),
     /// Announces or completes the replacement of a node's TLS key.
     ReplaceNodeKey(Box<crate::cluster::KeyReplacement>),
-    /// Records that an operator accepts roots in files.
-    AcceptFileRoots(#[serde(with = "crate::codec::Requires::<19>")] ()),
+    /// Records that an operator accepts a risk.
+    AcceptRisk {
+        /// The risk.
+        id: crate::risks::RiskId,
+        /// The operator.
+        by: PrincipalArn,
+    },
 }
 
 impl Command {

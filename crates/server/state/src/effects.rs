@@ -103,7 +103,7 @@ impl State {
             Subject::Member => region::member(self, asked),
             Subject::Roots => region::roots(self, asked),
             Subject::RootKinds => region::root_kinds(self, asked),
-            Subject::FileRoots => region::file_roots(self),
+            Subject::Risk => region::risk(self, asked),
             Subject::DomainKey => region::domain_key(self),
             Subject::RecoveryKey => region::recovery_key(self, asked),
             Subject::BackupRule => region::backup_rule(self, asked),

@@ -23,6 +23,7 @@
 //! 11. `retries`: the outcomes of commands, and the receipts of calls.
 //! 12. `secrets`: the replacement of the Region's secrets.
 //! 13. `replication`: what the feed sends, merging other feeds, lost changes.
+//! 14. `risks`: the states in which keys can be lost or used by others, and who has accepted them.
 //!
 //! # Above the parts
 //! * `state.rs` joins the parts, in that order.
@@ -67,6 +68,7 @@ mod region_summary;
 mod replication;
 mod restore;
 mod retries;
+mod risks;
 mod secrets;
 mod state;
 mod store;
@@ -106,6 +108,7 @@ pub use restore::revocations::EndedAccess;
 pub use restore::sources::{RestoreSource, SourceRows, SourceSecret, is_deleted_later};
 pub use restore::{RestorePlan, preview_restore, restore};
 pub use retries::*;
+pub use risks::*;
 pub use secrets::*;
 pub use state::State;
 pub use store::{

@@ -79,7 +79,7 @@ macro_rules! parts {
 pub struct State {
     /// Index of the last applied log entry. Zero before the first.
     pub applied: u64,
-    pub(crate) earlier: crate::replication::ReplicationPart,
+    pub(crate) earlier: crate::risks::RisksPart,
 }
 
 impl State {
@@ -107,4 +107,5 @@ parts! {
     retries: RetriesPart,
     secrets: SecretsPart,
     replication: ReplicationPart,
+    risks: RisksPart,
 }

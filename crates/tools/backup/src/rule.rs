@@ -1,6 +1,8 @@
 //! `keyward backup rule`, `keyward backup status` and `keyward backup adopt`.
 
 use clap::Subcommand;
+use keyward_commands::risks;
+use keyward_model::Risk;
 use keyward_proto::v1;
 use keyward_terminal::output::{date, errln, print_done, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields};
@@ -16,12 +18,15 @@ pub enum RuleCommand {
     Enable,
     /// Use new key material at once, including what waits now. It is lost if all machines are
     #[command(
-        after_help = "Example:\n  keyward backup rule lift --reason 'the store is down until Monday'"
+        after_help = "Example:\n  keyward backup rule lift --keys-may-be-lost --reason 'the store is down until Monday'"
     )]
     Lift {
         /// Why, for the audit trail
         #[arg(long, value_name = "TEXT")]
         reason: String,
+        /// Accept that keys are used before a backup has them
+        #[arg(long)]
+        keys_may_be_lost: bool,
     },
 }
 
@@ -30,12 +35,18 @@ pub async fn set(connect: &ConnectArgs, command: RuleCommand) -> Result<(), Fail
         RuleCommand::Enable => {
             (true, String::new(), "all key material is in a backup, and new material waits for one")
         }
-        RuleCommand::Lift { reason } => {
+        RuleCommand::Lift { keys_may_be_lost: false, .. } => {
+            return Err(risks::refusal(Risk::NoBackupRule));
+        }
+        RuleCommand::Lift { reason, .. } => {
             (false, reason, "new key material is used at once, until `keyward backup rule enable`")
         }
     };
     let (client, request) = (connect.operator()?, v1::SetBackupRuleRequest { enabled, reason });
     client.call(request).await?;
+    if !enabled {
+        risks::record(&client, Risk::NoBackupRule, "").await?;
+    }
     print_done(connect.output, done);
     Ok(())
 }

@@ -52,8 +52,8 @@ impl Verdict {
     }
 }
 
-/// Like [`judge`], and also compares the Region's time with this machine's clock. If the clocks of all
-/// nodes are wrong, only an outsider can tell.
+/// Like [`judge`], and also fails for risks, which no caller notices. It compares the Region's time with this
+/// machine's clock too: if the clocks of all nodes are wrong, only an outsider can tell.
 pub fn judge_from_here(status: &v1::ClusterStatusResponse, voters_expected: usize) -> Verdict {
     verdict(status, conditions_from_here(status, voters_expected))
 }
@@ -92,6 +92,8 @@ pub(crate) fn conditions_from_here(
         );
         found.push((list::CALLER_SKEW, reason));
     }
+    let open = status.risks.iter().filter(|it| it.fault);
+    found.extend(open.map(|it| (list::RISK_OPEN, crate::risks::describe(it))));
     found
 }
 

@@ -61,6 +61,9 @@ pub enum Command {
     /// Replace the Region's own keys and its CA, after a disk or a backup was stolen (operators only)
     #[command(subcommand)]
     Secrets(SecretsCommand),
+    /// List and accept the states in which keys can be lost, or used by others (operators only)
+    #[command(subcommand)]
+    Risk(crate::risks::RiskCommand),
     /// Check a Region for what will hurt later (operators only)
     Diagnose(DiagnoseArgs),
     /// Encrypt the secrets of a Kubernetes cluster: serve KMS v2 to its API server
@@ -148,6 +151,7 @@ impl Command {
             Self::Fault(command) => command.run(&connect.operator()?, format).await,
             Self::Hsm(command) => command.run(&connect.operator()?, format).await,
             Self::Secrets(command) => command.run(&connect.operator()?, format).await,
+            Self::Risk(command) => command.run(&connect.operator()?, format).await,
             Self::Diagnose(args) => diagnose::diagnose(connect, node, args).await,
             Self::KubernetesPlugin(args) => Box::pin(kubernetes_plugin::run(connect, *args)).await,
             Self::Usage(command) => command.run(connect).await,

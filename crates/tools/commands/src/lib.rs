@@ -51,6 +51,7 @@ mod quota_fit;
 pub mod quotas;
 pub mod recovery_key;
 pub mod regions;
+pub mod risks;
 pub mod roots;
 mod save;
 mod secrets;

@@ -2,9 +2,12 @@
 
 use clap::Subcommand;
 use keyward_client::Client;
+use keyward_model::Risk;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields};
+
+use crate::risks;
 
 /// What to do about a Region without a recovery key.
 pub const HOW_TO_SET: &str =
@@ -16,19 +19,27 @@ pub enum RecoveryKeyCall {
     #[command(after_help = "Example:\n  keyward recovery-key show")]
     Show,
     /// Remove the Region's recovery key: later snapshots open only with roots (operators only)
-    #[command(after_help = "Example:\n  keyward recovery-key remove")]
-    Remove,
+    #[command(after_help = "Example:\n  keyward recovery-key remove --keys-may-be-lost")]
+    Remove {
+        /// Accept that no later backup opens once the nodes are lost
+        #[arg(long)]
+        keys_may_be_lost: bool,
+    },
 }
 
 impl RecoveryKeyCall {
     pub async fn run(self, connect: &ConnectArgs, format: Format) -> Result<(), Failure> {
         match self {
             Self::Show => print_key(format, fetch(&connect.operator()?).await?.as_ref()),
-            Self::Remove => {
+            Self::Remove { keys_may_be_lost: false } => {
+                return Err(risks::refusal(Risk::NoRecoveryKey));
+            }
+            Self::Remove { keys_may_be_lost: true } => {
                 let client = connect.operator()?;
                 let fingerprint = fetch(&client).await?.ok_or_else(no_key)?.fingerprint;
                 let request = v1::RemoveRecoveryKeyRequest { fingerprint: fingerprint.clone() };
                 client.call(request).await?;
+                risks::record(&client, Risk::NoRecoveryKey, "").await?;
                 print_fields(format, &fields![Removed = fingerprint]);
             }
         }

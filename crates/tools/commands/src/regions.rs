@@ -7,15 +7,19 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use clap::Subcommand;
+use keyward_authority::verify_attestation;
 use keyward_client::Client;
 use keyward_env::{Env, RealEnv};
 use keyward_input::{Input, Kind, TokenFormat};
+use keyward_model::Risk;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, errln, outln, print_done, print_fields, print_list};
 use keyward_terminal::{Failure, fields, row};
 use prost::Message;
 use serde_json::{Value, json};
 
+use crate::cluster_health::fetch_status;
+use crate::risks;
 use trust::TrustOptions;
 
 const BUNDLE: TokenFormat = TokenFormat { name: "peer bundle", prefix: "keyward-region-1." };
@@ -34,11 +38,11 @@ pub enum RegionCommand {
     PeerBundle,
     /// Approve another Region with its peer bundle, or change its endpoints
     #[command(
-        after_help = "Two Regions are linked once each has approved the other. Without --accounts, an existing link grants
-what it did before, and a new one is wide: the other Region can act in every account, and gets the secrets of access keys.
+        after_help = "Two Regions are linked once each has approved the other. A new link needs --accounts.
+Without it, an existing link grants what it did before.
 
 Example:
-  keyward region add us-east-1.bundle --accounts 111122223333 --keys replicated
+  keyward region add us-east-1.bundle --accounts 111122223333
   keyward region add us-east-1.bundle --endpoints proxy.example:7101,proxy.example:7102"
     )]
     Add {
@@ -50,6 +54,10 @@ Example:
         endpoints: Vec<String>,
         #[command(flatten)]
         trust: TrustOptions,
+        /// Make a new link wide: the Region can act in every account, and gets the secrets of all access keys
+        /// that are not local
+        #[arg(long, conflicts_with_all = ["accounts", "keys"])]
+        wide: bool,
     },
     /// Set the accounts and keys for which the principals of a linked Region count here
     #[command(
@@ -267,14 +275,20 @@ pub async fn region(
                 }
             }
         }
-        RegionCommand::Add { bundle: path, endpoints, trust } => {
+        RegionCommand::Add { bundle: path, endpoints, trust, wide } => {
             let mut bundle = decode_bundle(&Input::argument(path, Kind::TOKEN)?)?;
             if !endpoints.is_empty() {
                 bundle.endpoints = endpoints;
             }
             let authority_fingerprint = fingerprint(&bundle);
             let trust = trust.into_message();
+            if trust.is_none() && !wide && !is_linked(client, &bundle).await? {
+                return Err(risks::refusal(Risk::WideLink));
+            }
             let added = add(client, bundle, trust.clone()).await?;
+            if wide {
+                risks::record(client, Risk::WideLink, &added.region).await?;
+            }
             if added.has_former_authority {
                 errln!(
                     "warning: {} had replaced the CA in this bundle, so its key may be in the wrong \
@@ -309,6 +323,9 @@ pub async fn region(
             let request =
                 v1::TrustRegionRequest { region: region.clone(), trust: trust.clone(), wide };
             let exposed = client.call(request).await?.access_keys_to_replace;
+            if wide {
+                risks::record(client, Risk::WideLink, &region).await?;
+            }
             trust::print(format, &region, trust.as_ref(), exposed.as_ref());
         }
         RegionCommand::Status { change, alarm } => {
@@ -332,17 +349,7 @@ pub async fn region(
             }
         }
         RegionCommand::FailOver { to, wait } => fail_over(client, format, to, wait).await?,
-        RegionCommand::Forget { region } => {
-            let request = v1::ForgetRegionRequest { region: region.clone() };
-            client.call(request).await?;
-            print_done(
-                format,
-                &format!(
-                    "{region} is removed: its nodes are rejected, and nothing waits for it any \
-                     more"
-                ),
-            );
-        }
+        RegionCommand::Forget { region } => forget(client, format, &region).await?,
         RegionCommand::History { check } => history::show(client, format, check).await?,
         RegionCommand::ConfirmDeletions { key_ids } => {
             history::confirm(client, format, key_ids).await?;
@@ -368,6 +375,36 @@ pub async fn region(
                 None => print_done(format, &format!("{key_id}: {decision}")),
             }
         }
+    }
+    Ok(())
+}
+
+/// Returns whether this Region has a link with the one of a bundle. The Region rejects an invalid bundle, and its own.
+async fn is_linked(client: &Client, bundle: &v1::PeerBundle) -> Result<bool, Failure> {
+    let Ok(other) = verify_attestation(&bundle.attestation, &bundle.ca_certificate) else {
+        return Ok(true);
+    };
+    let (status, name) = (status(client, None).await?, other.region.as_str());
+    Ok(status.region == name || status.links.iter().any(|it| it.region == name))
+}
+
+/// Removes a link, and lists the access keys whose secrets its Region knows.
+async fn forget(client: &Client, format: Format, region: &str) -> Result<(), Failure> {
+    client.call(v1::ForgetRegionRequest { region: region.to_owned() }).await?;
+    let status = fetch_status(client).await.map_err(|error| {
+        Failure::from(error).next(format!(
+            "{region} is removed. `keyward risk list` shows the access keys that it knows"
+        ))
+    })?;
+    let is_exposure =
+        |it: &&v1::Risk| it.name == Risk::ExposedAccessKeys.name() && it.subject == region;
+    let exposure = status.risks.iter().find(is_exposure);
+    if format == Format::Json {
+        let access_keys = exposure.map(risks::access_keys).unwrap_or_default();
+        print_fields(format, &fields![AccessKeysToReplace = access_keys]);
+    } else {
+        outln!("{region} is removed: its nodes are rejected, and nothing waits for it any more");
+        exposure.into_iter().for_each(risks::print_access_keys);
     }
     Ok(())
 }

@@ -36,9 +36,6 @@ pub enum RootCall {
     /// Under the two-person rule, it asks for two approvals for each node, one at a time.
     #[command(after_help = "Example:\n  keyward root move-to-peers")]
     MoveToPeers,
-    /// Accept that a node's disk opens every key, so that a root in a file no longer fails `cluster status --check`
-    #[command(after_help = "Example:\n  keyward root accept-files")]
-    AcceptFiles,
     /// Remove a root from a node. The last root of a node cannot be removed
     #[command(
         after_help = "Example:\n  keyward root remove 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a"
@@ -171,13 +168,6 @@ impl RootCall {
                 let client = connect.operator()?;
                 crate::move_to_peers::move_to_peers(&client).await?;
                 print_roots(format, &roots(&client).await?);
-            }
-            Self::AcceptFiles => {
-                connect.operator()?.call(v1::AcceptFileRootsRequest {}).await?;
-                print_done(
-                    format,
-                    "roots in files are accepted: protect each disk like the keys themselves",
-                );
             }
             Self::Remove { node, root } => {
                 remove(&connect.operator()?, node, root).await?;

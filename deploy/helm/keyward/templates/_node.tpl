@@ -38,9 +38,9 @@
 }}
 {{- if .Values.recoveryKey }}
 {{- $_ := set $settings.bootstrap "recovery_key" "/etc/keyward/founding/recovery.pub" }}
-{{- if and .Values.backup.enabled .Values.backup.follow }}
-{{- $_ := set $settings.bootstrap "backup_rule" true }}
 {{- end }}
+{{- if not (and .Values.recoveryKey .Values.backup.enabled .Values.backup.follow) }}
+{{- $_ := set $settings.bootstrap "keys_may_be_lost" true }}
 {{- end }}
 {{- if (.Values.auditStorage).size }}
 {{- $_ := set $settings.audit "directory" "/var/log/keyward/audit" }}

@@ -20,6 +20,10 @@
 {{- if and (not $hasRoot) (or (eq (int $values.replicas) 1) (and $values.withoutRecoveryKey (not $values.recoveryKey))) }}
 {{- fail "nodes unlock each other only if there are several, and with a recoveryKey. Choose another root: with root.passphraseSecret or settings.root, a volume alone opens nothing, and with root.file=true, it opens every key" }}
 {{- end }}
+{{- $hasStore := and $values.backup.enabled $values.backup.follow (or $values.backup.s3.url $values.backup.volume.existingClaim) }}
+{{- if and .Release.IsInstall $values.bootstrap.found (not $hasStore) (not $values.withoutRecoveryKey) (not $values.keysMayBeLost) }}
+{{- fail "no store outside this cluster would get each change, so keys would be lost with the cluster: set backup.s3, or name a volume of another system in backup.volume.existingClaim, and leave backup.enabled and backup.follow on. To take the risk instead, pass --set keysMayBeLost=true" }}
+{{- end }}
 {{- if and $values.backup.enabled $values.bootstrap.existingSecret (not $values.backup.keySecret) }}
 {{- fail "bootstrap.existingSecret is set, but backup.keySecret is not: name a Secret with backup.key" }}
 {{- end }}

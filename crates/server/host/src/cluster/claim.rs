@@ -121,7 +121,7 @@ impl Claimant<'_> {
                          cluster recover-operator` one for a new operator",
                     )),
                     Ok(Response::Later(why)) => (why, true),
-                    Ok(Response::Answer(_) | Response::Released | Response::Refreshed(_)) => ("its answer is for another request".into(), false),
+                    Ok(Response::Answer(_) | Response::Released | Response::Founded | Response::Refreshed(_)) => ("its answer is for another request".into(), false),
                     Err(e @ (BootstrapError::WrongSecret | BootstrapError::NoSecret)) => {
                         (e.to_string(), false)
                     }

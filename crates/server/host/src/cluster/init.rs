@@ -9,7 +9,7 @@ use keyward_authority::{Authority, Subject, requested_key, signing_request};
 use keyward_client::{Client, ClientConfig};
 use keyward_env::{Env, RealEnv};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
-use keyward_model::{AccountId, PrincipalArn, Region, Timestamp};
+use keyward_model::{AccountId, PrincipalArn, Region, Risk, Timestamp};
 use keyward_node::config::{Config, TimerProfile};
 use keyward_node::credentials::queue_operator;
 use keyward_node::node_key::SealedKey;
@@ -63,6 +63,9 @@ pub struct InitArgs {
     /// not exist and does not end in .pub, the key is created in it, and its public part in FILE.pub. It opens every snapshot: keep it offline
     #[arg(long, value_name = "FILE")]
     recovery_key: Option<PathBuf>,
+    /// Leave the backup rule off, and need no --recovery-key. Keys are then used before a backup has them
+    #[arg(long)]
+    keys_may_be_lost: bool,
 }
 
 /// Writes a PEM file, which is removed again if the command fails.
@@ -134,6 +137,12 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
     if is_split && args.recovery_key.is_none() {
         return Err(Failure::usage("until a second node has joined, only the recovery key unlocks a root of the kind peers")
             .next("pass --recovery-key FILE"));
+    }
+    if args.recovery_key.is_none() && !args.keys_may_be_lost {
+        return Err(Failure::usage(format!("{}. Nothing was changed", Risk::NoRecoveryKey.texts().danger)).next(
+            "run `keyward cluster prepare DIR` on your own machine, and pass its recovery.key.pub as --recovery-key. \
+             To take the risk instead, pass --keys-may-be-lost",
+        ));
     }
     rollback.will_fill_data_directory(&config);
     rollback.will_create_root(&config);
@@ -227,13 +236,13 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
             ca_private_key: authority.private_key().to_vec(),
             outside_authorities: outside,
             purpose: None,
+            recovery_key: recovery.as_ref().map(|public| public.key.clone()),
+            backup_rule: !args.keys_may_be_lost,
+            keys_may_be_lost: args.keys_may_be_lost,
         };
         let initialized = client.call(request).await?;
-        if let Some(public) = &recovery {
-            crate::recovery_key::register(&client, public).await?;
-        }
         if args.node.root == Some(PlainRoot::File) {
-            client.call(v1::AcceptFileRootsRequest {}).await?;
+            keyward_commands::risks::record(&client, Risk::RootInFile, "").await?;
         }
         Ok(initialized.region_id)
     };
@@ -270,6 +279,12 @@ pub async fn init(args: InitArgs, format: Format) -> Result<(), Failure> {
             args.account,
             args.account,
         ),
+    }
+    if !args.keys_may_be_lost && format == Format::Table {
+        outln!(
+            "\nThe Region creates no key until its backup job runs. On another machine, set that up as in \
+             docs/operate/backups.md#set-up-the-job."
+        );
     }
     if is_split && format == Format::Table {
         outln!(

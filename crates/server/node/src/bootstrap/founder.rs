@@ -30,6 +30,7 @@ pub struct Draft {
     backup: Option<(PrincipalArn, Key)>,
     recovery_key: Option<Vec<u8>>,
     backup_rule: bool,
+    keys_may_be_lost: bool,
     /// The keys of the other peers, by address.
     peers: BTreeMap<String, Key>,
 }
@@ -87,7 +88,8 @@ impl Draft {
             operator: (section.operator()?, keys.operator),
             backup: Some(section.backup()?).zip(keys.backup),
             recovery_key: keys.recovery,
-            backup_rule: section.backup_rule,
+            backup_rule: section.has_backup_rule(),
+            keys_may_be_lost: section.keys_may_be_lost,
             peers,
         })
     }
@@ -119,13 +121,14 @@ impl Draft {
                 outside_authorities: Vec::new(),
                 version: RegionVersion::NEWEST,
                 recovery_key: self.recovery_key.clone(),
+                backup_rule: self.backup_rule,
+                keys_may_be_lost: self.keys_may_be_lost,
             },
             operator_certificate: self.register(&self.operator)?,
             backup: match &self.backup {
                 Some(backup) => Some((backup.0.clone(), self.register(backup)?)),
                 None => None,
             },
-            backup_rule: self.backup_rule,
             peers: self.peers.iter().map(|(at, key)| (at.clone(), fingerprint(key))).collect(),
         };
         let invitations = kms.cluster.found(founding).await.map_err(|error| {

@@ -39,6 +39,8 @@ pub enum Response {
     Rejected(String),
     /// The node no longer waits for the operator.
     Released,
+    /// The node belongs to a Region.
+    Founded,
     /// The node has taken a step of a refresh.
     Refreshed(Option<Inquiry>),
 }

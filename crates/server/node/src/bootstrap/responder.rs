@@ -60,7 +60,7 @@ impl Responder {
             (Role::Member { .. }, Request::Refresh(..)) => {
                 Response::Rejected("the Region exists".to_owned())
             }
-            (Role::Member { .. }, Request::Found) => Response::Released,
+            (Role::Member { .. }, Request::Found) => Response::Founded,
             (Role::Member { admissions, .. }, Request::Question(question)) => {
                 Response::Answer(answer_as_member(admissions, &question))
             }

@@ -183,8 +183,14 @@ impl Rounds<'_> {
         };
         let missing = |file: &std::path::Path| Err(format!("{}, or an invitation", file.display()));
         let Some(secret) = inputs::secret(Some(file))? else { return Ok(missing(file)) };
+        if let Some(missing) = section.missing_for_founding()
+            && self.waiting.with_peer(|peer| *peer.standing() == Standing::Empty).await
+        {
+            return Ok(Err(format!("an invitation, or for {missing}")));
+        }
         if !self.waiting.is_released.load(Ordering::Relaxed) {
-            return Ok(Err("`keyward setup found`, or an invitation".to_owned()));
+            let commands = "`keyward cluster found` or `keyward setup found`";
+            return Ok(Err(format!("{commands}, or an invitation")));
         }
         if self.keys.is_none() {
             if let Some(file) = FirstKeys::missing_file(section) {
@@ -229,9 +235,12 @@ impl Rounds<'_> {
                 }
                 Ok(Response::Answer(answer)) => Ok(answer),
                 Ok(Response::Later(why) | Response::Rejected(why)) => Err(why),
-                Ok(Response::Claimed(_) | Response::Released | Response::Refreshed(_)) => {
-                    Err("its answer is for another request".to_owned())
-                }
+                Ok(
+                    Response::Claimed(_)
+                    | Response::Released
+                    | Response::Founded
+                    | Response::Refreshed(_),
+                ) => Err("its answer is for another request".to_owned()),
                 Err(error) => Err(error.to_string()),
             };
             (peer, answer)

@@ -16,8 +16,8 @@ const PEERS_MAX: usize = 9;
 pub struct BootstrapSection {
     /// The `node.advertise` of each node that founds the Region. Without any, the node never founds.
     pub peers: Vec<String>,
-    /// Whether the peers found the Region only once `keyward setup found` tells them to.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    /// Whether the peers found the Region only once `keyward cluster found` or `keyward setup found` tells them to.
+    /// Otherwise peers that have all lost their disks found an empty one.
     pub await_operator: bool,
     /// The file with the secret that the peers share.
     pub secret_file: Option<PathBuf>,
@@ -28,8 +28,11 @@ pub struct BootstrapSection {
     /// The public part of the recovery key.
     pub recovery_key: Option<PathBuf>,
     /// Whether the new Region has the backup rule, and so creates no key until a backup job follows it.
-    /// It needs `recovery_key`.
-    pub backup_rule: bool,
+    /// It has, unless `keys_may_be_lost` is set.
+    pub backup_rule: Option<bool>,
+    /// Whether the peers may found a Region without a recovery key or the backup rule.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub keys_may_be_lost: bool,
     /// The file in which a node without data looks for an invitation.
     pub invitation_file: Option<PathBuf>,
     /// The account of the first operator and of the backup identity.
@@ -40,12 +43,13 @@ impl Default for BootstrapSection {
     fn default() -> Self {
         Self {
             peers: Vec::new(),
-            await_operator: false,
+            await_operator: true,
             secret_file: None,
             operator_key: None,
             backup_key: None,
             recovery_key: None,
-            backup_rule: false,
+            backup_rule: None,
+            keys_may_be_lost: false,
             invitation_file: None,
             account: "111122223333".to_owned(),
         }
@@ -81,7 +85,10 @@ impl BootstrapSection {
                         (`keyward cluster prepare` creates one)"
                 .to_owned());
         }
-        if self.backup_rule && self.secret_file.is_some() && self.recovery_key.is_none() {
+        if self.backup_rule == Some(true)
+            && self.secret_file.is_some()
+            && self.recovery_key.is_none()
+        {
             return Err(
                 "bootstrap.backup_rule needs bootstrap.recovery_key: name the public part of \
                         a recovery key (`keyward cluster prepare` creates one)"
@@ -89,6 +96,24 @@ impl BootstrapSection {
             );
         }
         Ok(())
+    }
+
+    pub(crate) fn has_backup_rule(&self) -> bool {
+        self.backup_rule.unwrap_or(!self.keys_may_be_lost)
+    }
+
+    /// Returns what the section lacks for a founding. A member does not need that, so it is no error of the file.
+    pub(crate) fn missing_for_founding(&self) -> Option<String> {
+        let missing = match self.keys_may_be_lost {
+            true => return None,
+            false if self.recovery_key.is_none() => "bootstrap.recovery_key",
+            false if !self.has_backup_rule() => "bootstrap.backup_rule = true",
+            false => return None,
+        };
+        Some(format!(
+            "{missing}, without which keys can be lost: set it, and restart the node. To take that risk \
+             instead, set bootstrap.keys_may_be_lost"
+        ))
     }
 
     pub(crate) fn operator(&self) -> Result<PrincipalArn, Failure> {

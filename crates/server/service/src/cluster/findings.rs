@@ -11,7 +11,7 @@ use keyward_state::State;
 use super::Cluster;
 
 /// The names of all findings.
-pub const FINDINGS: [&str; 15] = [
+pub const FINDINGS: [&str; 14] = [
     BEHIND,
     AUDIT_DISK,
     TIME,
@@ -26,7 +26,6 @@ pub const FINDINGS: [&str; 15] = [
     STORE,
     KMIP,
     SPLITS,
-    FILE_ROOT,
 ];
 pub(super) const BEHIND: &str = "node-behind";
 const AUDIT_DISK: &str = "audit-disk-slow";
@@ -42,7 +41,6 @@ const UNMERGED: &str = "backup-unmerged";
 const STORE: &str = "backup-store-lost";
 const KMIP: &str = "kmip-certificate";
 const SPLITS: &str = "root-splits";
-const FILE_ROOT: &str = "root-in-file";
 
 pub(super) const BEHIND_TEXT: &str =
     "it has not applied the latest changes: check its disk, and its link to the leader";
@@ -239,7 +237,6 @@ impl<E: NodeEnv> Cluster<E> {
             ),
             (KMIP, Duration::ZERO, crate::certificates::kmip_port::fault(state, self.host.now())),
             (SPLITS, if is_alone { Duration::ZERO } else { GRACE }, self.split_fault(state, now - self.booted).filter(|_| serves)),
-            (FILE_ROOT, Duration::ZERO, self.file_root_fault(state)),
         ]
     }
 

@@ -28,8 +28,6 @@ pub struct Founding {
     pub operator_certificate: (Vec<u8>, Timestamp),
     /// The backup identity, with serial number and expiry of its certificate.
     pub backup: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
-    /// Whether the backup rule is on from the start.
-    pub backup_rule: bool,
     /// The address of each other peer, and the fingerprint of its public key.
     pub peers: Vec<(String, Fingerprint)>,
 }
@@ -49,13 +47,8 @@ impl<E: NodeEnv> Cluster<E> {
     /// Creates a Region with this node as its only member. Returns a used invitation and a node id
     /// for each other peer. If this fails, the stores must be discarded.
     pub async fn found(&self, founding: Founding) -> Result<Vec<(InvitationId, NodeId)>, KmsError> {
-        let Founding {
-            region,
-            operator_certificate: (serial, not_after),
-            backup,
-            backup_rule,
-            peers,
-        } = founding;
+        let Founding { region, operator_certificate: (serial, not_after), backup, peers } =
+            founding;
         let deadline = self.host.boot_now() + FOUNDING_TIMEOUT;
         let (operator, operator_serial) = (region.operator.clone(), hex::encode(&serial));
         let call = OperatorCall {
@@ -65,6 +58,7 @@ impl<E: NodeEnv> Cluster<E> {
             issued: Arc::default(),
             deadline,
         };
+        let backup_rule = region.backup_rule;
         let region_id = self.initialize_region(call, region).await?;
         let others = Vec::from_iter(peers.iter().map(|(address, _)| &**address)).join(",");
         let mut details = vec![
@@ -82,7 +76,6 @@ impl<E: NodeEnv> Cluster<E> {
         }
         if backup_rule {
             details.push(("backupRule", Value::Bool(true)));
-            self.host.change_backup(deadline, keyward_state::BackupCommand::SetRule(true)).await?;
         }
         let mut invitations = Vec::new();
         for (address, key) in peers {

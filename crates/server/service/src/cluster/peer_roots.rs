@@ -9,12 +9,11 @@ use keyward_model::KmsError;
 use keyward_model::root_kinds::{FILE, PEERS};
 use keyward_raft::{Member, NodeEnv};
 use keyward_splits::{Splits, View};
-use keyward_state::{Command, Purpose, RegionVersion, State};
+use keyward_state::{Purpose, RegionVersion, State};
 
 use super::Cluster;
 use super::splits::REFRESH_INTERVAL;
 use super::status::STATUS_TIMEOUT;
-use crate::access::call::OperatorCall;
 use crate::errors::invalid_state;
 
 const SPEC: &str = "provider = \"peers\"";
@@ -52,12 +51,6 @@ fn is_outdated(root: &RootId, state: &State, view: &View) -> bool {
 }
 
 impl<E: NodeEnv> Cluster<E> {
-    /// Records that an operator accepts roots in files.
-    pub async fn accept_file_roots(&self, call: OperatorCall) -> Result<(), KmsError> {
-        call.state.version().require(RegionVersion::PEER_ROOTS, "accepting roots in files")?;
-        self.host.change(call.deadline, Command::AcceptFileRoots(())).await.map(drop)
-    }
-
     pub(super) fn recorded_peer_roots(&self) -> Vec<RootId> {
         let recorded = self.roots.list().into_iter().map(|it| it.id);
         recorded.filter(|id| RootKind::Peers.is_of(id)).collect()
@@ -173,16 +166,6 @@ impl<E: NodeEnv> Cluster<E> {
             self.recorded_peer_roots().iter().any(|it| is_outdated(it, state, &view));
         is_replacing.then(|| {
             "it replaces its root after a new recovery key, and needs all members for that"
-                .to_owned()
-        })
-    }
-
-    /// Says that this node's disk opens every key, unless an operator has accepted that.
-    pub(super) fn file_root_fault(&self, state: &State) -> Option<String> {
-        let has_file = state.roots_of(self.host.node.id()).any(|it| RootKind::File.is_of(&it.id));
-        (has_file && !state.accepts_file_roots() && !state.is_rehearsal()).then(|| {
-            "its root is in a file, so whoever has its disk has every key: run `keyward root move-to-peers`, or \
-             `keyward root accept-files`"
                 .to_owned()
         })
     }

@@ -48,6 +48,7 @@ pub struct ClusterStatus {
     pub former_node_certificates: Vec<(NodeId, Timestamp)>,
     pub signing_keys_end: Option<Timestamp>,
     pub fault_rules: Vec<std::sync::Arc<keyward_state::FaultRule>>,
+    pub risks: Vec<super::risks::RiskStatus>,
 }
 
 /// The status of one node. `status` is None if the node does not respond.
@@ -148,6 +149,7 @@ impl<E: NodeEnv> Cluster<E> {
                 .map_or(0, Vec::len),
             former_node_certificates: self.former_node_certificates(&state),
             signing_keys_end: state.signing_keys_end(),
+            risks: self.risks(&state),
         })
     }
 

@@ -196,7 +196,7 @@ impl CallContext<'_> {
             if error.code == ErrorCode::AccessDeniedException {
                 error.message = format!(
                     "{}. A KMIP client gets the key's objects, so adding one needs {action}, or a second \
-                     person (`keyward approval require AddKmipClient`)",
+                     person (name AddKmipClient in `keyward approval require`)",
                     error.message
                 )
                 .into();

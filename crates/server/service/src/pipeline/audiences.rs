@@ -108,7 +108,7 @@ pub(super) fn of_rpc(state: &State, rpc: &Rpc, asked: &Asked<'_>) -> Audience {
         | Subject::NewInvitation
         | Subject::Roots
         | Subject::RootKinds
-        | Subject::FileRoots
+        | Subject::Risk
         | Subject::RecoveryKey => Audience::everybody(),
         // Each of these can stop the calls of whom it names.
         Subject::QuotaLimits | Subject::Budget | Subject::FaultRules => {

@@ -91,6 +91,8 @@ pub async fn region_and_authority(
     let operator = caller(OPERATOR, Issuer::Own);
     let request = InitializationRequest {
         recovery_key: None,
+        backup_rule: false,
+        keys_may_be_lost: false,
         version,
         region,
         timers,

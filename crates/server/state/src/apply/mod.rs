@@ -46,6 +46,8 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     };
     if outcome.is_err() {
         tx.check_rejection(&running);
+    } else {
+        tx.risks().end_acceptances();
     }
     if let Command::MergeFeed { .. }
     | Command::AdoptHomeRows { .. }
@@ -213,7 +215,7 @@ impl Tx<'_, State> {
             Command::RevokeCertificate { arn, serial } => {
                 self.identities().revoke_certificate(arn, serial)
             }
-            Command::AcceptFileRoots(()) => self.cluster().accept_file_roots(),
+            Command::AcceptRisk { id, by } => self.risks().accept(id, by),
             Command::SetRootKinds(kinds) => {
                 self.cluster().put_root_kinds(kinds.clone());
                 DONE
@@ -272,7 +274,7 @@ impl Tx<'_, State> {
             Command::RenewSecrets { from, renewals } => {
                 self.identities().renew_secrets(from, renewals)
             }
-            Command::ForgetRegion { region } => self.replication().forget_region(region),
+            Command::ForgetRegion { region } => self.risks().forget_region(region),
             Command::BeginHistory { history } => {
                 self.put_history(*history);
                 self.note_new_history(HistoryCause::OldDisks);

@@ -3,15 +3,14 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use keyward_model::root_kinds::{FILE, PEERS};
+use keyward_model::root_kinds::PEERS;
 use keyward_model::{NodeId, RegionVersion};
 use keyward_sealed::RootId;
 use serde::{Deserialize, Serialize};
 
-use super::rows::{Purpose, Root};
+use super::rows::Root;
 use crate::cluster::ClusterPart;
 use crate::codec;
-use crate::outcome::{DONE, Outcome};
 use crate::tables::meta_row;
 use crate::tx::Tx;
 
@@ -23,8 +22,6 @@ pub struct Disks {
     pub fresh: BTreeSet<NodeId>,
     /// The roots of that kind that a replacement of secrets distrusts.
     pub distrusted_roots: BTreeSet<RootId>,
-    /// Whether an operator has accepted roots in files.
-    pub accepts_files: bool,
 }
 
 meta_row! {
@@ -38,17 +35,6 @@ impl ClusterPart {
     pub fn needs_peers(&self, node: NodeId) -> bool {
         let mut roots = self.roots_of(node).peekable();
         roots.peek().is_some() && roots.all(|root| root.id.provider() == PEERS)
-    }
-
-    /// Returns whether a root in a file needs nobody's consent: an operator has given it, or the Region is for
-    /// development, or its version has no better root for a plain machine.
-    #[must_use]
-    pub fn accepts_file_roots(&self) -> bool {
-        self.disks.accepts_files
-            || self.root_kinds.names().any(|kind| kind == FILE)
-            || self.region.as_ref().is_none_or(|facts| {
-                facts.purpose != Purpose::Production || facts.version < RegionVersion::PEER_ROOTS
-            })
     }
 }
 
@@ -84,10 +70,5 @@ impl Tx<'_, ClusterPart> {
     pub(crate) fn distrust_peer_roots(&mut self) {
         let roots = self.state.roots.keys().filter(|id| id.provider() == PEERS).cloned().collect();
         self.change_disks(|disks| disks.distrusted_roots = roots);
-    }
-
-    pub(crate) fn accept_file_roots(&mut self) -> Outcome {
-        self.change_disks(|disks| disks.accepts_files = true);
-        DONE
     }
 }

@@ -6,6 +6,7 @@ use ring::digest::{SHA256, digest};
 use super::{Asked, Effect, list};
 use crate::budgets::limits::BudgetScope;
 use crate::links::trust::TrustedKeys;
+use crate::risks::RiskId;
 use crate::state::State;
 
 pub(super) fn authority<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
@@ -129,9 +130,16 @@ pub(super) fn root_kinds<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<
     vec![Effect::new("admitted kinds of root", or_all(before), or_all(after))]
 }
 
-pub(super) fn file_roots(state: &State) -> Vec<Effect<'_>> {
-    let before = if state.accepts_file_roots() { "accepted" } else { "reported" };
-    vec![Effect::new("roots in files", Some(before), Some("accepted"))]
+pub(super) fn risk<'a>(state: &'a State, asked: &Asked<'a>) -> Vec<Effect<'a>> {
+    let [name, subject] = ["name", "subject"].map(|it| asked.parameter(it).unwrap_or_default());
+    let id = name.parse().map(|risk| RiskId { risk, subject: subject.to_owned() });
+    let is_accepted = id.is_ok_and(|id| state.acceptance(&id).is_some());
+    let before = if is_accepted { "accepted" } else { "reported" };
+    vec![Effect::new(
+        format!("risk {name} {subject}").trim_end().to_owned(),
+        Some(before),
+        Some("accepted"),
+    )]
 }
 
 pub(super) fn domain_key(state: &State) -> Vec<Effect<'_>> {

@@ -50,10 +50,16 @@ impl IdentitiesPart {
         now: Timestamp,
     ) -> impl Iterator<Item = &Arc<AccessKey>> {
         let narrowed = peer.trust.as_ref().and_then(|trust| trust.narrowed);
-        narrowed.into_iter().flat_map(move |narrowed| {
-            self.shared_access_keys()
-                .filter(move |key| key.created <= narrowed && !key.is_expired(now))
-        })
+        narrowed.into_iter().flat_map(move |until| self.access_keys_shared_until(until, now))
+    }
+
+    /// Returns the access keys and sessions whose secrets a wide link could carry until then, and that still work.
+    pub fn access_keys_shared_until(
+        &self,
+        until: Timestamp,
+        now: Timestamp,
+    ) -> impl Iterator<Item = &Arc<AccessKey>> {
+        self.shared_access_keys().filter(move |key| key.created <= until && !key.is_expired(now))
     }
 
     /// Returns this Region's principal with that ARN.

@@ -85,7 +85,7 @@ impl Tx<'_, ReplicationPart> {
     }
 
     /// Removes the link with a Region that never comes back. Keys no longer wait for that Region.
-    pub(crate) fn forget_region(&mut self, region: &Region) -> Outcome {
+    pub(crate) fn remove_link(&mut self, region: &Region) -> Outcome {
         if self.state.peer_region(region).is_none() {
             return Err(KmsError::new(
                 ErrorCode::NotFoundException,

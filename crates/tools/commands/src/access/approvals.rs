@@ -2,28 +2,34 @@
 
 use clap::Subcommand;
 use keyward_api::actions::{calls, parameters as p};
+use keyward_api::guards::Approval;
 use keyward_api::responses::{OpenRequest, OpenRequests};
-use keyward_terminal::output::{Format, outln, print_fields};
+use keyward_model::Risk;
+use keyward_terminal::output::{Format, outln, print_done, print_fields};
 use keyward_terminal::{ConnectArgs, Exit, Failure, fields};
 use serde_json::json;
 
 use super::policy_review::Review;
 use super::{Actions, Request, policy_review, request_review};
+use crate::risks;
 
 /// The commands of `keyward approval`.
 #[derive(Subcommand)]
 pub enum ApprovalCommand {
-    /// Name the operations that need a second person. Replaces the present rule (operators only)
+    /// Demand a second person for every call that could read or destroy a key. Replaces the present rule (operators only)
     #[command(after_help = "Example:
-  keyward approval require Destruction Access Resealing Restore
+  keyward approval require
 
 Such a call fails with an approval id. A second person approves it, and then the caller repeats the call. The rule needs
 two operators. While it is on, changing it needs an approval too.")]
     Require {
         /// Operations that change something, or the groups Destruction, Access, IdentityChanges,
-        /// Resealing and Restore
-        #[arg(required = true, value_name = "OPERATION")]
+        /// Resealing and Restore [default: all groups]
+        #[arg(value_name = "OPERATION")]
         operations: Vec<String>,
+        /// Accept a list with which one person can still read or destroy a key
+        #[arg(long, requires = "operations")]
+        allow_gaps: bool,
         /// Principal that may approve requests of its account, as operators may. Can be given
         /// several times
         #[arg(long = "approver", value_name = "ARN")]
@@ -77,12 +83,24 @@ two operators. While it is on, changing it needs an approval too.")]
 impl ApprovalCommand {
     pub(super) async fn run(self, connect: &ConnectArgs, actions: &Actions) -> Result<(), Failure> {
         match self {
-            Self::Require { operations, approvers, valid } => {
+            Self::Require { mut operations, allow_gaps, approvers, valid } => {
+                if operations.is_empty() {
+                    operations.extend(Approval::GROUPS.map(|(_, name)| name.to_owned()));
+                }
+                let has_gaps = Approval::leaves_gaps(operations.iter());
+                if has_gaps && !allow_gaps {
+                    return Err(risks::refusal(Risk::PartialApproval));
+                }
                 let request = Request::new(calls::SetApprovalRule)
                     .list(p::Operations, &operations)
                     .list(p::Approvers, &approvers)
                     .optional(p::ValidSeconds, valid);
-                actions.change(request, "the two-person rule is on").await
+                actions.call(request).await?;
+                if has_gaps {
+                    risks::record(&actions.client, Risk::PartialApproval, "").await?;
+                }
+                print_done(actions.format, "the two-person rule is on");
+                Ok(())
             }
             Self::Off => {
                 actions

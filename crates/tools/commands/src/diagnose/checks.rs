@@ -142,8 +142,25 @@ pub fn all(facts: &Facts, limits: Limits) -> Vec<Finding> {
     if !facts.key_stores.as_ref().is_ok_and(Vec::is_empty) {
         all.run(list::CHECK_KEY_STORES, &facts.key_stores, |c, all| key_stores(c, all));
     }
+    if status.is_some_and(|it| !it.risks.is_empty()) {
+        all.run(list::CHECK_RISKS, &facts.status, risks);
+    }
     all.run(list::CHECK_UPGRADE, &facts.status, upgrade);
     all.finish(status)
+}
+
+/// Lists the risks that are no fault. The status has a finding for each other one.
+fn risks(check: &mut Check, status: &v1::ClusterStatusResponse) -> String {
+    let describe = |risk: &v1::Risk| match &risk.accepted_by {
+        Some(by) => format!("{} (accepted by {by})", crate::risks::label(risk)),
+        None => format!("{} (this Region needs no acceptance)", crate::risks::label(risk)),
+    };
+    let known = Vec::from_iter(status.risks.iter().filter(|it| !it.fault).map(describe)).join(", ");
+    // A failed check shows no line of success.
+    if !known.is_empty() && status.risks.iter().any(|it| it.fault) {
+        check.add(list::RISK_ACCEPTED, known.clone());
+    }
+    known
 }
 
 fn seconds(time: Option<Timestamp>) -> i64 {

@@ -210,7 +210,7 @@ pub(crate) async fn list(visit: &Visit) -> Outcome {
         let help = html! {
             "With it, a deletion or a new policy waits here until a second person approves. An "
             "operator turns it on. The Region needs two operators for that."
-            (Shell::new("approval require Destruction Access"))
+            (Shell::new("approval require"))
         };
         return Ok(page
             .body(html! { section.card { (empty("The two-person rule is off", help)) } })

@@ -147,7 +147,7 @@ async fn of_backups(grpc: &Grpc<'_>) {
     let kinds = ["file", "passphrase", "pkcs11", "tpm", "aws-kms", "shamir"];
     call!(grpc, SetRootKindsRequest, kinds = kinds.map(str::to_owned).to_vec());
     call!(grpc, SetRootKindsRequest, kinds = Vec::new());
-    call!(grpc, AcceptFileRootsRequest);
+    call!(grpc, AcceptRiskRequest, name = "no-backup-rule".to_owned());
     for at in 0..PAGE {
         call!(grpc, DisablePrincipalRequest, arn = format!("{IAM}:user/u{at}"));
     }

@@ -1,0 +1,143 @@
+"""No command enters a risk without its flag, and `--check` sees each one (docs/govern/risks.md)."""
+
+import json
+import re
+
+import pytest
+from root_support import USER, open_site
+from support import ACCOUNT, OTHER_REGION, REGION, ROOT, wait_until
+
+SOURCE = (ROOT / "crates/contract/model/src/risk.rs").read_text()
+FLAGS = dict(re.findall(r'name: "([a-z-]+)",.*?flag: (?:Some\("(.*?)"\)|None)', SOURCE, re.DOTALL))
+CHECK = "cluster status --check"
+OPERATOR = f"arn:aws:iam::{ACCOUNT}:user/operator"
+
+
+@pytest.fixture
+def site(binary, tmp_path):
+    with open_site(binary, tmp_path) as site:
+        yield site
+
+
+def risks(machine):
+    return {" ".join([it["Name"], it["Subject"]]).strip(): it for it in machine("risk list")["Risks"]}
+
+
+def found(site, region=REGION):
+    """Returns a Region whose only risks are those of its founding, and accepted."""
+    machine = site.machine(region=region).initialize()
+    assert "risk root-in-file" in machine.fails(CHECK)
+    machine("risk accept root-in-file")
+    wait_until(lambda: machine.run(CHECK).returncode == 0)
+    return machine
+
+
+def bundle_of(machine, name):
+    file = machine.directory.parent / name
+    file.write_text(machine.run("region peer-bundle --output=table").stdout)
+    return file
+
+
+def set_recovery_key(machine):
+    machine("recovery-key create recovery.key")
+    machine("recovery-key set recovery.key.pub")
+
+
+def before_no_recovery_key(site, machine):
+    set_recovery_key(machine)
+    return "recovery-key remove"
+
+
+def before_no_backup_rule(site, machine):
+    # The founding has entered this risk. Only a job could end it.
+    return "backup rule lift --reason test"
+
+
+def before_wide_link(site, machine):
+    return f"region add {bundle_of(found(site, OTHER_REGION), 'bundle')}"
+
+
+def before_partial_approval(site, machine):
+    machine(f"principal create arn:aws:iam::{ACCOUNT}:user/second --kind operator --out second")
+    return "approval require Destruction Access Resealing"
+
+
+# `test_peers_root.py` has the commands that give a node a root in a file.
+@pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag and name != "root-in-file"])
+def test_a_command_needs_the_flag_of_its_risk_and_records_its_author(site, name):
+    machine = found(site)
+    command = globals()[f"before_{name.replace('-', '_')}"](site, machine)
+    before = risks(machine)
+    refused = machine.run(command)
+    hint = json.loads(refused.stderr)["Error"]["Next"]
+    assert refused.returncode == 2 and hint.endswith(f"pass {FLAGS[name]}") and "keyward" in hint
+    assert risks(machine) == before
+
+    machine(f"{command} {FLAGS[name]}")
+    [entered] = [it for it in risks(machine).values() if it["Name"] == name]
+    assert (entered["AcceptedBy"], entered["Fault"]) == (OPERATOR, False)
+    assert "risk " not in machine.run(CHECK).stderr
+    [line] = [it for it in json.loads(machine.run("diagnose").stdout)["Findings"] if it["Check"] == "risks"]
+    assert re.search(rf"{name}[^,]* \(accepted by {OPERATOR}\)", line["Detail"]) and line["Result"] == "ok"
+
+
+def test_the_manual_has_each_risk_with_its_flag():
+    rows = re.findall(r"^\| `([a-z-]+)` \|.*\| (?:`(.*)`|none) \|$", (ROOT / "docs/govern/risks.md").read_text(), re.M)
+    assert dict(rows) == FLAGS and len(FLAGS) == int(re.search(r"ALL: \[Self; (\d+)\]", SOURCE)[1])
+
+
+def test_a_founding_ends_with_the_backup_rule_unless_keys_may_be_lost(site):
+    machine, init = site.machine(), f"cluster init --region {REGION} --operator-out ."
+    assert machine.fails(init).count("--keys-may-be-lost") == 1 and not (machine.directory / "data").exists()
+    machine(f"{init} --recovery-key recovery.key")
+    machine.start()
+    assert list(risks(machine)) == ["root-in-file"]
+    machine(f"principal create {USER} --kind administrator --out app")
+    assert "backup" in machine.fails("key create --cert app.pem --key app.key --timeout 2")
+
+    machine("backup rule lift --reason test --keys-may-be-lost")
+    assert risks(machine)["no-backup-rule"]["AcceptedBy"] == OPERATOR
+
+
+def test_an_acceptance_ends_with_its_risk(site):
+    machine = found(site)
+    assert "no risk" in machine.fails("risk accept wide-link eu-west-3")
+    for number in range(2):
+        first = machine("root list")["Roots"][0]["Root"]
+        (machine.directory / "passphrase").touch(0o600)
+        (machine.directory / "passphrase").write_text("a passphrase that is long enough")
+        options = f"--path {machine.directory}/root-{number}"
+        second = machine(f"root add 1 passphrase {options}.sealed --passphrase-file {machine.directory}/passphrase")
+        machine(f"root remove 1 {first}")
+        assert "root-in-file" not in risks(machine)
+        machine(f"root add 1 file {options}.key")
+        machine(f"root remove 1 {second['RootId']}")
+        checked = machine.run(CHECK)
+        assert checked.returncode == 5 and "keyward risk accept root-in-file" in checked.stderr
+        machine("risk accept root-in-file")
+        wait_until(lambda: machine.run(CHECK).returncode == 0)
+
+
+@pytest.mark.parametrize("is_narrowed", [False, True])
+def test_the_access_keys_that_a_forgotten_region_knows_stay_listed(site, is_narrowed):
+    machine, label = found(site), f"exposed-access-keys {OTHER_REGION}"
+    machine(f"access-key create {USER} --local")
+    machine(f"region add {bundle_of(found(site, OTHER_REGION), 'bundle')} --wide")
+    if is_narrowed:
+        machine(f"region trust {OTHER_REGION} --accounts {ACCOUNT}")
+    known = [{"AccessKeyId": machine.access_key["AccessKeyId"], "Arn": USER}]
+    assert machine(f"region forget {OTHER_REGION}")["AccessKeysToReplace"] == known
+    machine.restart()
+    assert risks(machine)[label]["AccessKeys"] == known and f"risk {label}" in machine.fails(CHECK)
+    machine(f"access-key delete {machine.access_key['AccessKeyId']}")
+    machine(f"access-key create {USER}")
+    assert label not in risks(machine)
+    wait_until(lambda: machine.run(CHECK).returncode == 0)
+
+
+def test_the_two_person_rule_without_names_guards_every_group(site):
+    machine = found(site)
+    before_partial_approval(site, machine)
+    machine("approval require")
+    assert machine("approval list")["Rule"]["Operations"] == ["Access", "Destruction", "Resealing", "Restore"]
+    assert "partial-approval" not in risks(machine)
