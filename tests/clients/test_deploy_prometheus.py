@@ -46,7 +46,7 @@ def test_each_rule_has_a_case_in_which_it_fires_and_one_in_which_it_does_not():
 
 
 def test_each_rule_says_what_to_do_with_commands_and_pages_that_exist(binary):
-    manual = (ROOT / "docs/reference/alerts.md").read_text()
+    manual = (ROOT / "docs/reference/checks.md").read_text()
     commands = set()
     for rule in RULES:
         name, notes = rule["alert"], rule["annotations"]

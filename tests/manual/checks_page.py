@@ -1,6 +1,8 @@
 """Writes the alert rules, and docs/reference/checks.md, from the list of checks."""
 
+import re
 import string
+import textwrap
 import tomllib
 from typing import Any
 
@@ -16,8 +18,8 @@ HEADER = f"""# Alert rules for Keyward. `make reference` writes this file from {
 # can wait for the next working day. The annotation `description` says what to do, and `manual` is a page in Keyward's
 # directory docs.
 """
-INTRODUCTION = """
-`keyward cluster status --check`, [`keyward diagnose`](../operate/diagnose.md), the console and the [alerts](alerts.md) judge a Region by
+INTRODUCTION = f"""
+`keyward cluster status --check`, [`keyward diagnose`](../operate/diagnose.md), the console and the alerts judge a Region by
 this one list. The result says what the commands make of a condition:
 
 | result | meaning |
@@ -29,6 +31,10 @@ this one list. The result says what the commands make of a condition:
 
 A *finding* is a fault that a node reports by itself, usually after five to twenty seconds: in its status, in its log, and as the metric
 `keyward_finding`.
+
+The alerts are the rules of [alerts.yml](../../{RULES}). [Monitoring](../operate/monitoring.md) says how to load them, and [Metrics](metrics.md)
+explains what they read. Page somebody for a `critical` alert. A `warning` can wait for the next working day. In a summary, a name in
+capitals stands for a label or the value of the alert.
 """
 
 
@@ -71,11 +77,27 @@ def groups() -> dict[str, list[dict[str, Any]]]:
     return {name: found for name, found in rules.items() if found}
 
 
+def link(name: str, page_name: str = "") -> str:
+    return f"[`{name}`]({page_name}#{anchor(name)})"
+
+
+def describe(rule: dict[str, Any]) -> str:
+    summary = re.sub(r"\{\{ *\$(?:labels\.)?(\w+).*?\}\}", lambda it: it[1].upper(), rule["annotations"]["summary"])
+    when = f"once this has held for {rule['for']}" if "for" in rule else "as soon as this holds"
+    return f"""### {rule["alert"]}
+
+**{sentence(prose(summary))}** It fires as `{rule["labels"]["severity"]}` {when}:
+
+```text
+{textwrap.fill(rule["expr"], 110, break_long_words=False, break_on_hyphens=False)}
+```"""
+
+
 def row(condition: dict[str, Any]) -> tuple[str, ...]:
     finding = f" (finding `{condition['finding']}`)" if "finding" in condition else ""
     result = "fails `--check`" if condition["found_by"] == "status" else condition.get("result", "")
     name = alert_of(condition)
-    alert = f"[`{name}`](alerts.md#{anchor(name)})" if name else prose(condition.get("no_alert", ""))
+    alert = link(name) if name else prose(condition.get("no_alert", ""))
     advice = f"{prose(condition['advice'])} [More](../{condition['manual']})"
     return prose(condition["when"]) + finding, result, alert, advice
 
@@ -86,6 +108,7 @@ def generate() -> dict[str, str]:
         rows = map(row, check["condition"])
         blocks += [f"## {check['name']}", sentence(f"This check looks at {prose(check['looks_at'])}")]
         blocks.append(table(["condition", "result", "alert", "what to do"], rows))
+        blocks += [describe(rule(it)) for it in check["condition"] if "alert" in it]
     named = [{"name": f"keyward-{name}", "rules": rules} for name, rules in groups().items()]
     rules = HEADER + yaml.safe_dump({"groups": named}, sort_keys=False, width=110)
-    return {"checks.md": page("Checks", LIST, *blocks), f"../../{RULES}": rules}
+    return {"checks.md": page("Checks and alerts", LIST, *blocks), f"../../{RULES}": rules}

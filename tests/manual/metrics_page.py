@@ -2,7 +2,7 @@
 
 import re
 
-import alerts_page
+import checks_page
 import lists
 import sources
 from markup import codes, page, prose, sentence, table
@@ -11,7 +11,7 @@ from pages import ROOT
 INTRODUCTION = """
 A node serves these metrics for Prometheus at `/metrics` on the address `observe.listen`.
 [Monitoring](../operate/monitoring.md) says how to scrape them. The series of a removed member, root, link or quota
-disappear. The counters that the [alerts](alerts.md) read begin at 0, and those of a quota appear with its first call.
+disappear. The counters that the [alerts](checks.md) read begin at 0, and those of a quota appear with its first call.
 """
 FAILURES = """
 `keyward_authentication_failures_total` counts calls. `keyward_connections_rejected_total` counts clients that fail
@@ -48,10 +48,10 @@ def generate() -> dict[str, str]:
     assert not differing, f"these metrics lack a help text, or `make surface` has not listed them: {differing}"
     labels = {name: [it[2] for it in entries if it[0] in (name, f"{name}_count") and it[2:]] for name in helps}
     notes = {name: with_values(note) for name, note in sources.descriptions("metrics", helps).items()}
-    rules = [rule for rules in alerts_page.groups().values() for rule in rules]
+    rules = [rule for rules in checks_page.groups().values() for rule in rules]
 
     def row(name: str, about: str) -> tuple[str, ...]:
-        alerts = [alerts_page.link(it, "alerts.md") for it in rules if re.search(rf"{name}(_bucket)?\b", it["expr"])]
+        alerts = [checks_page.link(it["alert"], "checks.md") for it in rules if re.search(rf"{name}(_bucket)?\b", it["expr"])]
         meaning = [sentence(prose(helps[name])), notes.get(name), alerts and f"Alerts: {', '.join(alerts)}."]
         unexplained = [label for label in labels[name] if f"`{label}`" not in f"{notes.get(name)} {about}"]
         assert not unexplained, f"explain the labels {unexplained} of {name} in descriptions.toml"

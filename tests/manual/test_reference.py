@@ -4,7 +4,6 @@ import difflib
 import pathlib
 import re
 
-import alerts_page
 import checks_page
 import commands_page
 import errors_page
@@ -22,7 +21,6 @@ from pages import ROOT
 
 REFERENCE = ROOT / "docs/reference"
 GENERATORS = {
-    "alerts": lambda binary: alerts_page.generate(),
     "checks": lambda binary: checks_page.generate(),
     "commands": commands_page.generate,
     "errors": lambda binary: errors_page.generate(),
