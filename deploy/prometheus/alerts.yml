@@ -54,7 +54,7 @@ groups:
       description: Two clusters accept changes for one Region. Decide which one stays, and stop the other.
       manual: operate/emergencies.md#the-majority-is-lost
   - alert: KeywardLastingFault
-    expr: keyward_finding{finding=~"node-behind|changes-stalled|region-time|audit-disk-slow|root-in-file|root-splits|stored-material|kmip-certificate"}
+    expr: keyward_finding{finding=~"node-behind|changes-stalled|region-time|audit-disk-slow|root-splits|stored-material|kmip-certificate"}
       == 1
     for: 1m
     labels:

@@ -9,7 +9,7 @@ import pytest
 from botocore.exceptions import ClientError
 from history_support import ROOT_ONLY, Site, policy
 from support import ACCOUNT, OTHER_REGION, REGION, Regions, wait_until
-from test_access_commands import FAILED, USAGE
+from test_access_commands import FAILED, REJECTED, USAGE
 
 OTHER_ACCOUNT = "444455556666"
 
@@ -79,11 +79,14 @@ def test_disabling_reaches_every_region_unless_told_otherwise(sites):
 def test_a_region_that_is_missed_fails_the_command(sites):
     here, there = sites
     key, person = here.multi_region_key(there), here.principal("missed")
+    shared, local = (here(f"access-key create {person.arn} {it}")["AccessKeyId"] for it in ["", "--local"])
     here.regions.fault("down", OTHER_REGION)
     wait_until(lambda: not here.regions.is_listening(OTHER_REGION))
-    for command in [f"key disable {key} --timeout 2", f"principal disable {person.arn} --wait 1"]:
+    here(f"access-key delete {local}")
+    waiting = [f"access-key disable {shared}", f"access-key delete {shared}", f"principal disable {person.arn}"]
+    for command in [f"key disable {key} --timeout 2", *(f"{it} --wait 1" for it in waiting)]:
         assert f"have not applied the change: {OTHER_REGION}" in here.fails(command, status=FAILED)
-    assert states([here], key) == ["Disabled"] and not person.works("key list")
+    assert states([here], key) == ["Disabled"] and "disabled" in person.fails("key list")
     here(f"principal disable {person.arn} --no-wait")
     here.regions.fault("up", OTHER_REGION)
     wait_until(lambda: there.works("key list"))
@@ -141,8 +144,8 @@ def test_a_file_is_signed_and_opens_only_under_an_own_or_a_named_key(sites):
     (here.regions.data / "plain").write_text("text")
     foreign, own = stranger("key create --policy shared.json")["Arn"], here("key create --alias alias/own")["Arn"]
     stranger(f"file encrypt --key-id {foreign} --context tenant=a plain -o foreign.kwd")
-    for options in ["", "--context tenant=a", f"--key-id {own}", "--key-id alias/own"]:
-        assert "pass that key's ARN as --key-id" in here.fails(f"file decrypt foreign.kwd -o - {options}")
+    for options, status in [("", FAILED), ("--context tenant=a", FAILED), ("--key-id alias/own", REJECTED)]:
+        assert "pass that key's ARN as --key-id" in here.fails(f"file decrypt foreign.kwd -o - {options}", status=status)
     assert here.run(f"file decrypt foreign.kwd -o - --key-id {own} --key-id {foreign}").stdout == "text"
 
     for name, options, suite in [("a", "", "0x0578"), ("b", "--signed", "0x0578"), ("c", "--unsigned", "0x0478")]:

@@ -106,11 +106,11 @@ def test_an_acceptance_ends_with_its_risk(site):
         first = machine("root list")["Roots"][0]["Root"]
         (machine.directory / "passphrase").touch(0o600)
         (machine.directory / "passphrase").write_text("a passphrase that is long enough")
-        options = f"--path {machine.directory}/root-{number}"
-        second = machine(f"root add 1 passphrase {options}.sealed --passphrase-file {machine.directory}/passphrase")
+        root = f"{machine.directory}/root-{number}"
+        second = machine(f"root add 1 passphrase --params {root}.params --credential {machine.directory}/passphrase")
         machine(f"root remove 1 {first}")
         assert "root-in-file" not in risks(machine)
-        machine(f"root add 1 file {options}.key")
+        machine(f"root add 1 file --path {root}.key")
         machine(f"root remove 1 {second['RootId']}")
         checked = machine.run(CHECK)
         assert checked.returncode == 5 and "keyward risk accept root-in-file" in checked.stderr

@@ -125,7 +125,7 @@ async fn invalid_invitations_are_rejected() {
     let operator = region.client_as("operator", &[], Duration::from_secs(5));
     let request = v1::InitializeRegionRequest {
         operator_arn: "arn:aws:iam::111122223333:user/operator".to_owned(),
-        ..v1::InitializeRegionRequest::default()..Default::default()
+        ..v1::InitializeRegionRequest::default()
     };
     let again = operator
         .operator(Retry::IfUnsent, request, |mut c, r| async move { c.initialize_region(r).await })
@@ -194,7 +194,7 @@ async fn a_machine_that_lost_its_disk_can_join_again() {
         operator_arn: "arn:aws:iam::111122223333:user/operator".to_owned(),
         ca_certificate: authority.certificate().to_vec(),
         ca_private_key: authority.private_key().to_vec(),
-        ..v1::InitializeRegionRequest::default()..Default::default()
+        ..v1::InitializeRegionRequest::default()
     };
     let initialized = operator
         .operator(Retry::IfUnsent, request, |mut c, r| async move { c.initialize_region(r).await })

@@ -526,16 +526,22 @@ impl Handlers {
         &self,
         call: OperatorCall,
         r: &v1::SetAccessKeyStatusRequest,
-    ) -> Handled {
-        self.kms.identities.set_access_key_status(call, r.access_key_id.clone(), &r.status).await
+    ) -> Handled<v1::SetAccessKeyStatusResponse> {
+        let change = self
+            .kms
+            .identities
+            .set_access_key_status(call, r.access_key_id.clone(), &r.status)
+            .await?;
+        Ok(v1::SetAccessKeyStatusResponse { change })
     }
 
     pub async fn delete_access_key(
         &self,
         call: OperatorCall,
         r: &v1::DeleteAccessKeyRequest,
-    ) -> Handled {
-        self.kms.identities.delete_access_key(call, r.access_key_id.clone()).await
+    ) -> Handled<v1::DeleteAccessKeyResponse> {
+        let change = self.kms.identities.delete_access_key(call, r.access_key_id.clone()).await?;
+        Ok(v1::DeleteAccessKeyResponse { change })
     }
 
     pub async fn add_authority(

@@ -10,6 +10,8 @@ use keyward_terminal::output::{
 use keyward_terminal::row;
 use keyward_terminal::{Failure, fields};
 
+use crate::principals::WaitArgs;
+
 /// The commands of `keyward access-key`.
 #[derive(Subcommand)]
 pub enum AccessKeyCommand {
@@ -35,11 +37,13 @@ principal has at most two access keys. Operators have none, because they use cer
         /// List only the access keys of this principal
         arn: Option<String>,
     },
-    /// Disable an access key. Every node rejects it from now on, and linked Regions follow
+    /// Disable an access key. Returns once every node rejects it, also in linked Regions
     #[command(after_help = "Example:\n  keyward access-key disable AKIAIOSFODNN7EXAMPLE")]
     Disable {
         /// Id of the access key
         id: String,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
     /// Enable a disabled access key, in the Region that created it
     #[command(after_help = "Example:\n  keyward access-key enable AKIAIOSFODNN7EXAMPLE")]
@@ -47,11 +51,13 @@ principal has at most two access keys. Operators have none, because they use cer
         /// Id of the access key
         id: String,
     },
-    /// Delete an access key. Every node rejects it from now on, and linked Regions follow
+    /// Delete an access key. Returns once every node rejects it, also in linked Regions
     #[command(after_help = "Example:\n  keyward access-key delete AKIAIOSFODNN7EXAMPLE")]
     Delete {
         /// Id of the access key
         id: String,
+        #[command(flatten)]
+        wait: WaitArgs,
     },
 }
 
@@ -63,21 +69,18 @@ pub async fn access_key(
     match command {
         AccessKeyCommand::Create { arn, local } => create(client, format, arn, local).await,
         AccessKeyCommand::List { arn } => list(client, format, arn).await,
-        AccessKeyCommand::Disable { id } => {
-            set_status(client, id, "Inactive").await?;
-            print_done(format, "disabled, on every node of this Region");
-            Ok(())
+        AccessKeyCommand::Disable { id, wait } => {
+            wait.report_end(client, format, &set_status(client, id, "Inactive").await?, "disabled")
+                .await
         }
         AccessKeyCommand::Enable { id } => {
             set_status(client, id, "Active").await?;
             print_done(format, "enabled, on every node of this Region");
             Ok(())
         }
-        AccessKeyCommand::Delete { id } => {
-            let request = v1::DeleteAccessKeyRequest { access_key_id: id };
-            client.call(request).await?;
-            print_done(format, "deleted, on every node of this Region");
-            Ok(())
+        AccessKeyCommand::Delete { id, wait } => {
+            let deleted = client.call(v1::DeleteAccessKeyRequest { access_key_id: id }).await?;
+            wait.report_end(client, format, &deleted.change, "deleted").await
         }
     }
 }
@@ -141,8 +144,8 @@ async fn list(client: &Client, format: Format, arn: Option<String>) -> Result<()
     Ok(())
 }
 
-async fn set_status(client: &Client, id: String, status: &str) -> Result<(), Failure> {
+/// Returns the change token.
+async fn set_status(client: &Client, id: String, status: &str) -> Result<String, Failure> {
     let request = v1::SetAccessKeyStatusRequest { access_key_id: id, status: status.to_owned() };
-    client.call(request).await?;
-    Ok(())
+    Ok(client.call(request).await?.change)
 }

@@ -9,11 +9,12 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Subcommand;
+use keyward_api::actions::calls;
 use keyward_client::esdk::{
     self, DataKey, DataKeyOpener, DataKeySource, DecryptOptions, EncryptOptions, EncryptedDataKey,
     EncryptionContext, EsdkError, PlaintextDataKey, Suite,
 };
-use keyward_client::{Client, DetailedError};
+use keyward_client::{Client, DetailedError, region_independent_key_id};
 use keyward_env::{Env, RealEnv};
 use keyward_proto::v1;
 use keyward_terminal::output::{self, Format, errln, print_fields};
@@ -23,6 +24,7 @@ use serde_json::json;
 use tokio::runtime::Handle;
 
 use super::keys::{context_map, parse_pair};
+use crate::Request;
 
 const INCORRECT_KEY: &str = "IncorrectKeyException";
 
@@ -92,6 +94,8 @@ struct KmsDataKeys {
     runtime: Handle,
     /// The key to encrypt with, or the keys to decrypt with.
     key_ids: Vec<String>,
+    /// The account whose keys decrypt if no key is named.
+    account: String,
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -102,6 +106,8 @@ enum DataKeyError {
     Length(#[from] EsdkError),
     #[error("the data key was not encrypted with a KMS key")]
     NoKey,
+    #[error("that key belongs to another account than yours, {0}")]
+    OtherAccount(String),
 }
 
 impl DataKeySource for KmsDataKeys {
@@ -141,9 +147,10 @@ impl DataKeyOpener for KmsDataKeys {
             };
             self.runtime.block_on(self.client.call(request))
         };
-        // Anybody can write a file under a key of their own, and let others decrypt with it. An id without an ARN
-        // names only a key of the caller's account, and for a multi-Region key that of this Region.
-        let own = encrypted.key_arn().and_then(|arn| Some(arn.rsplit_once(":key/")?.1));
+        // In this Region, the related multi-Region key decrypts the data key as well. The AWS
+        // Encryption SDK's keyrings for multi-Region keys have the same rule (specification, "AWS
+        // KMS MRK aware symmetric keyring").
+        let own = encrypted.key_arn().map(region_independent_key_id);
         let mut key_ids = self.key_ids.iter().map(String::as_str);
         let mut response = decrypt(key_ids.next().or(own).ok_or(DataKeyError::NoKey)?);
         for key_id in key_ids {
@@ -154,6 +161,10 @@ impl DataKeyOpener for KmsDataKeys {
         }
         let response = response?;
         let plaintext = zeroize::Zeroizing::new(response.plaintext);
+        // Anybody can write a file under a key of their own, let others use that key, and put any ARN into the header.
+        if self.key_ids.is_empty() && response.key_id.split(':').nth(4) != Some(&self.account) {
+            return Err(DataKeyError::OtherAccount(self.account.clone()));
+        }
         Ok(PlaintextDataKey::from_slice(&plaintext)?)
     }
 }
@@ -257,21 +268,22 @@ fn cannot_write(target: &Path, error: &std::io::Error) -> Failure {
 /// Returns the failure for an error. If the service rejected a call, the exit status is that of the
 /// call.
 fn failure(input: &Path, error: EsdkError) -> Failure {
-    let rejected_call = match &error {
-        EsdkError::KeySource(source) | EsdkError::KeyOpener { source, .. } => {
-            match source.downcast_ref() {
-                Some(DataKeyError::Call(call)) => Some(call.clone()),
-                _ => None,
-            }
+    let cause = match &error {
+        EsdkError::KeySource(source) | EsdkError::KeyOpener { source, .. } => source.downcast_ref(),
+        _ => None,
+    };
+    let how_to_accept =
+        "if you trust whoever can encrypt with the file's key, pass that key's ARN as --key-id";
+    let rejected_call = match cause {
+        Some(DataKeyError::Call(call)) => Some(call.clone()),
+        Some(DataKeyError::OtherAccount(_)) => {
+            return Failure::from_error(error).next(how_to_accept);
         }
         _ => None,
     };
     match rejected_call {
         Some(call) if call.code.as_deref() == Some(INCORRECT_KEY) => {
-            Failure::from(call).with_message_of(&error).next(
-                "the file is under a key of another account, or under none that --key-id names. If you trust \
-                 whoever can encrypt with its key, pass that key's ARN as --key-id",
-            )
+            Failure::from(call).with_message_of(&error).next(how_to_accept)
         }
         Some(call) => Failure::from(call).with_message_of(&error),
         None if matches!(error, EsdkError::Write(_) | EsdkError::KeySource(_)) => {
@@ -347,7 +359,8 @@ pub async fn file(
             options.context = context_map(context)?;
             let (reader, total) = open_input(&input)?;
             let output = Output::open(&target, force)?;
-            let mut service = KmsDataKeys { client, runtime, key_ids: vec![key_id] };
+            let mut service =
+                KmsDataKeys { client, runtime, key_ids: vec![key_id], account: String::new() };
             let work = move || {
                 let entropy = RealEnv.entropy();
                 let on_progress = progress(total, "encrypting");
@@ -368,7 +381,11 @@ pub async fn file(
             };
             let (reader, total) = open_input(&input)?;
             let output = Output::open(&target, force)?;
-            let mut service = KmsDataKeys { client, runtime, key_ids };
+            let account = match key_ids.is_empty() {
+                true => Box::pin(client.act(Request::new(calls::GetCallerIdentity))).await?.account,
+                false => String::new(),
+            };
+            let mut service = KmsDataKeys { client, runtime, key_ids, account };
             let work = move || {
                 let on_progress = progress(total, "decrypting");
                 let result = esdk::decrypt(&mut service, &options, reader, &output, on_progress);

@@ -157,7 +157,7 @@ impl WaitArgs {
         if self.all_regions && change.is_empty() {
             return Err(Failure::new(format!(
                 "{result} here, on every node; no other Region was notified, because an operator \
-                 belongs to one Region only, and so does a backup identity"
+                 belongs to one Region only, and so do a backup identity and a local access key"
             ))
             .next("run the same command in each Region that has an operator with this ARN"));
         }

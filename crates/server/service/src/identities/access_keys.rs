@@ -345,7 +345,7 @@ impl<E: NodeEnv> Identities<E> {
         call: OperatorCall,
         id: String,
         status: &str,
-    ) -> Result<(), KmsError> {
+    ) -> Result<String, KmsError> {
         record_owner(&call, &id);
         let active = match status {
             "Active" => true,
@@ -355,12 +355,32 @@ impl<E: NodeEnv> Identities<E> {
                 return Err(KmsError::constraint_on("status", other, constraint));
             }
         };
-        self.host.change(call.deadline, Command::SetAccessKeyActive { id, active }).await.map(drop)
+        self.change_access_key(&call, &id, Command::SetAccessKeyActive { id: id.clone(), active })
+            .await
     }
 
     /// Deletes an access key. Once this returns, no node of this Region accepts the access key.
-    pub async fn delete_access_key(&self, call: OperatorCall, id: String) -> Result<(), KmsError> {
+    pub async fn delete_access_key(
+        &self,
+        call: OperatorCall,
+        id: String,
+    ) -> Result<String, KmsError> {
         record_owner(&call, &id);
-        self.host.change(call.deadline, Command::DeleteAccessKey { id }).await.map(drop)
+        self.change_access_key(&call, &id, Command::DeleteAccessKey { id: id.clone() }).await
+    }
+
+    /// Returns the change token, or an empty string if no other Region gets the access key.
+    async fn change_access_key(
+        &self,
+        call: &OperatorCall,
+        id: &str,
+        command: Command,
+    ) -> Result<String, KmsError> {
+        let is_local = call.state.access_key(id).is_some_and(|key| key.replication.is_none());
+        self.host.change(call.deadline, command).await?;
+        match is_local {
+            true => Ok(String::new()),
+            false => self.host.latest_change_token(call.deadline).await,
+        }
     }
 }
