@@ -112,7 +112,8 @@ def s3_defaults(section: Section) -> dict[str, Any]:
     defaults: dict[str, Any] = {}
     for setting in section.settings:
         if function := "".join(setting.member.serde("default")):
-            defaults[setting.name] = sources.number(sources.block(setting.file.read_text(), f"fn {function}"))
+            body = sources.block(setting.file.read_text(), f"fn {function}")
+            defaults[setting.name] = body.strip() == "true" if setting.rust_type == "bool" else sources.number(body)
         elif setting.rust_type == "bool":
             defaults[setting.name] = False
     return defaults
