@@ -66,7 +66,7 @@ def measure_link(regions: Any) -> list[bool]:
     home.wait_for_links()
     other.visiting(visitor)("key list")
     replicate(regions, KEYS_BEFORE_REVOCATION)
-    home(f"principal disable {visitor.arn}")
+    home(f"principal disable {visitor.arn} --no-wait")
     delay = seconds_until(lambda: "disabled" in other.visiting(visitor).run("alias list", status=None).stderr)
     shown = f"{far:.0f} keys/s; {far / near:.2f} x that without a delay"
     return [

@@ -200,7 +200,7 @@ def test_nothing_is_lost_or_held_back_while_a_peer_lacks_the_bundle(linked):
         home(f"principal create {IAM}:user/{name} --kind administrator --out {name}")
         visitor = other.person(name)
         wait_until(lambda visitor=visitor: works(visitor, "key list"))
-        home(f"principal disable {IAM}:user/{name}")
+        home(f"principal disable {IAM}:user/{name} --no-wait")
         wait_until(lambda visitor=visitor: not works(visitor, "key list"))
     wait_until(lambda: "new peer bundle" in (link(us)["Failing"] or ""))
 

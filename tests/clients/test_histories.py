@@ -51,7 +51,7 @@ def test_a_key_that_returns_from_another_region_is_closed_until_it_gets_a_policy
     here("snapshot save backup.snapshot")
     key = here.multi_region_key(there)
     strict = policy(ROOT_ONLY, DECRYPT | {"Effect": "Deny", "Principal": {"AWS": denied.arn}})
-    here(f"key policy put {key} -", stdin=strict)
+    here(f"key policy put {key} - --this-region", stdin=strict)
     ciphertext = here(f"key encrypt {key}", stdin="secret")["CiphertextBlob"]
 
     for _ in range(2):
@@ -81,7 +81,7 @@ def test_a_revocation_on_an_old_disk_image_reaches_the_other_region(two):
 
     here.regions.fault("cut", REGION, OTHER_REGION)
     here.return_to(image)
-    here(f"principal disable {user.arn}")
+    here(f"principal disable {user.arn} --no-wait")
     for number in range(3):
         here.principal(f"later-{number}")
     here.regions.fault("heal")

@@ -98,7 +98,7 @@ def test_objects_that_a_full_budget_keeps_out_count_as_unshipped_and_are_not_los
     # Only a promotion moves the primary key now. The former one then outlasts its deletion date.
     there(f"region promote --lost {REGION} --force")
     wait_until(lambda: here(f"key replication {client.key}")["PrimaryRegion"] == OTHER_REGION)
-    here(f"key schedule-deletion {client.key} --days 7")
+    here(f"key schedule-deletion {client.key} --days 7 --this-region")
     here.regions.advance_clock(days=8)
     wait_until(lambda: "a deletion waits" in (here.node / "node.log").read_text())
     assert f"{OTHER_REGION} lacks objects of" in here.fails(f"region confirm-deletions {client.key}")

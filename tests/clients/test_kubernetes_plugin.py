@@ -354,7 +354,7 @@ def test_status_shows_a_disabled_key_and_a_missing_permission(site):
     user, files = site.user(only("kms:Encrypt", "kms:Decrypt"))
     plugin = site.plugin(key, files=files)
     stored = plugin.encrypt(SEED)
-    site("key", "disable", key)
+    site("key", "disable", key, "--this-region")
     assert plugin.decrypt(stored) == plugin.call("Encrypt", plaintext=SEED).code().name == "FAILED_PRECONDITION"
     plugin.wait_unhealthy("DisabledException")
     site("key", "enable", key)
@@ -400,7 +400,7 @@ def test_frozen_nodes_and_a_frozen_region_fit_into_the_timeout_of_the_api_server
     there = plugin.encrypt(SEED)
     assert there["key_id"] == stored["key_id"]
     # Only the last node of the first Region can serve now.
-    site("key", "disable", key, region=OTHER_REGION)
+    site("key", "disable", key, "--this-region", region=OTHER_REGION)
     nodes[0].mode, nodes[2].mode = "down", "up"
     assert plugin.decrypt(there) == SEED
 
@@ -411,7 +411,7 @@ def test_a_fallback_overrules_no_disabled_key_and_serves_no_key_of_its_own(site)
     site("key", "create", "--alias", alias, region=OTHER_REGION)
     plugin = site.plugin(alias, *site.fallback(), nodes=[node])
     stored = plugin.encrypt(SEED)
-    site("key", "disable", key)
+    site("key", "disable", key, "--this-region")
     # On a busy machine, the fallback can be faster.
     wait_until(lambda: plugin.decrypt(stored) == "FAILED_PRECONDITION")
     node.mode = "down"

@@ -22,7 +22,7 @@ def test_a_deletion_from_an_old_disk_image_waits_for_a_person_or_for_seven_days(
         needed, confirmed, forgotten = keys = [here("key create")["KeyId"] for _ in range(3)]
         ciphertext = here(f"key encrypt {needed}", stdin="secret")["CiphertextBlob"]
         for key in keys:
-            here(f"key schedule-deletion {key} --days 7")
+            here(f"key schedule-deletion {key} --days 7 --this-region")
         image = here.take_image()
         here(f"key cancel-deletion {needed}")
         here.multi_region_key(Site(regions, OTHER_REGION))

@@ -38,13 +38,13 @@ def test_keys_that_came_back_closed_get_their_policies_and_regions_agree(regions
     dev("snapshot save backup.snapshot")
     primary, replica = replicated_key(dev, peer), replicated_key(peer, dev)
     denial = statement("kms:Sign", Effect="Deny", Principal="*")
-    dev(f"key policy put {primary} -", stdin=key_policy(denial))
+    dev(f"key policy put {primary} - --this-region", stdin=key_policy(denial))
     imported, erased = (dev("key create --external")["KeyId"] for _ in range(2))
     (regions.data / "material").write_bytes(os.urandom(32))
     for key in [imported, erased]:
         dev(f"key import {key} material")
     dev("snapshot save between.snapshot")
-    dev(f"key delete-material {erased}")
+    dev(f"key delete-material {erased} --this-region")
     ciphertexts = [encrypt(dev, key) for key in [primary, replica, imported]]
 
     restore(regions, dev, "backup.snapshot", "lost")

@@ -71,19 +71,19 @@ pub async fn a_multi_region_key_works_in_three_regions() {
         )
         .await;
     }
-    regions.run_ok(IRELAND, &["key", "disable", &key]);
+    regions.run_ok(IRELAND, &["key", "disable", &key, "--this-region"]);
     assert_eq!(code(encrypt(&clients[1], &key).await), "DisabledException");
     encrypt(&clients[0], &key).await.expect("the key is enabled in other Regions");
     regions.run_ok(IRELAND, &["key", "enable", &key]);
 
     // The deletion of a primary waits for its replicas. A replica is deleted independently.
-    let scheduled = regions.json(VIRGINIA, &["key", "schedule-deletion", &key, "--days", "7"]);
+    let scheduled = regions.json(VIRGINIA, &["key", "schedule-deletion", &key, "--days", "7", "--this-region"]);
     assert_eq!(scheduled["KeyState"], "PendingReplicaDeletion");
     assert!(scheduled["DeletionDate"].is_null());
     assert_eq!(code(encrypt(&clients[2], &key).await), "KMSInvalidStateException");
     encrypt(&clients[0], &key).await.expect("replicas still work");
     for region in [SYDNEY, IRELAND] {
-        regions.run_ok(region, &["key", "schedule-deletion", &key, "--days", "7"]);
+        regions.run_ok(region, &["key", "schedule-deletion", &key, "--days", "7", "--this-region"]);
         regions.run_ok(region, &["dev", "clock", "advance", "8d"]);
     }
     regions
@@ -566,7 +566,7 @@ async fn a_key_can_be_disabled_and_its_primary_region_update_withdrawn() {
     regions.fault(&["cut", SYDNEY, VIRGINIA, "--one-way"]);
     regions.run_ok(VIRGINIA, &["key", "update-primary", &key, IRELAND]);
     assert_eq!(key_state(&virginia, &key).await, "Updating");
-    regions.run_ok(VIRGINIA, &["key", "disable", &key]);
+    regions.run_ok(VIRGINIA, &["key", "disable", &key, "--this-region"]);
     assert_eq!(code(encrypt(&virginia, &key).await), "DisabledException");
     let output = regions.run_ok(VIRGINIA, &["key", "update-primary", &key, VIRGINIA]);
     assert!(output.contains("the primary is in us-east-1"), "{output}");

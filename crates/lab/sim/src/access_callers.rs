@@ -110,7 +110,7 @@ impl AccessChange {
                         kms.identities.delete_access_key(call, id)
                     })
                     .await
-                    .map(|()| String::new()),
+                    .map(|_| String::new()),
             })
         };
         sim.cluster.world.spawn_in(process, call).await.ok().flatten()

@@ -191,7 +191,7 @@ impl Source {
                     .await
                 }
                 SourceKind::AccessKey => {
-                    // This call returns no token, and fails if an earlier attempt took effect.
+                    // This call fails if an earlier attempt took effect.
                     let _ = kms
                         .operate("DeleteAccessKey", &who, TIMEOUT, |call| {
                             identities.delete_access_key(call, id.clone())
