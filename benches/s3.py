@@ -18,6 +18,7 @@ from botocore.config import Config
 import figures
 
 sys.path.insert(0, str(pathlib.Path(__file__).resolve().parents[1] / "tests/clients"))
+from s3_restarts import storing_plaintext
 from support import REGION, Regions, ignore_aws_configuration, run
 
 OBJECT_MIB = 64
@@ -104,7 +105,7 @@ def main():
     parser.add_argument("--objects", type=int, default=10_000, help="small objects (default: %(default)s)")
     arguments = parser.parse_args()
     ignore_aws_configuration()
-    with Regions(arguments.keyward, "--s3", names=[REGION]) as regions:
+    with Regions(arguments.keyward, "--s3", names=[REGION]) as regions, storing_plaintext(regions):
         os.environ.update(regions.env[REGION])
         s3 = boto3.client("s3", config=Config(signature_version="s3v4"))
         key = boto3.client("kms").create_key()["KeyMetadata"]["Arn"]

@@ -60,7 +60,18 @@ class LoneNode(Node):
         address, config = f"127.0.0.1:{port + 1}", directory / "keyward.toml"
         options = ["--region", "eu-north-1", "--address", address, "--listen", address, "--data", directory / "data"]
         options += ["--observe", f"127.0.0.1:{port + 2}"] if observe else []
-        run(binary, "cluster", "init", "--keys-may-be-lost", "--root=file", "--operator-out", directory, "--config", config, *options)
+        run(
+            binary,
+            "cluster",
+            "init",
+            "--keys-may-be-lost",
+            "--root=file",
+            "--operator-out",
+            directory,
+            "--config",
+            config,
+            *options,
+        )
         super().__init__(directory)
         self._server = [binary, "server", "--config", config]
         self._client = [binary, "--endpoint", address, "--ca", directory / "ca.pem"]

@@ -104,7 +104,9 @@ class Machine:
         """Creates a Region with a user, and a key that has encrypted something."""
         # The last release has no such flag.
         flag = "--keys-may-be-lost"
-        self(f"cluster init {flag * (flag in self.run('cluster init --help').stdout)} --region {self.region} --operator-out {self.operator}")
+        self(
+            f"cluster init {flag * (flag in self.run('cluster init --help').stdout)} --region {self.region} --operator-out {self.operator}"
+        )
         self.start()
         self(f"principal create {USER} --kind administrator --kind user --out app")
         self.access_key = self(f"access-key create {USER}")

@@ -88,7 +88,7 @@ def test_a_region_that_is_missed_fails_the_command(sites):
         assert f"have not applied the change: {OTHER_REGION}" in here.fails(command, status=FAILED)
     assert states([here], key) == ["Disabled"] and "disabled" in person.fails("key list")
     here(f"principal disable {person.arn} --no-wait")
-    here.regions.fault("up", OTHER_REGION)
+    here.regions.fault("heal")
     wait_until(lambda: there.works("key list"))
 
 
@@ -145,7 +145,9 @@ def test_a_file_is_signed_and_opens_only_under_an_own_or_a_named_key(sites):
     foreign, own = stranger("key create --policy shared.json")["Arn"], here("key create --alias alias/own")["Arn"]
     stranger(f"file encrypt --key-id {foreign} --context tenant=a plain -o foreign.kwd")
     for options, status in [("", FAILED), ("--context tenant=a", FAILED), ("--key-id alias/own", REJECTED)]:
-        assert "pass that key's ARN as --key-id" in here.fails(f"file decrypt foreign.kwd -o - {options}", status=status)
+        assert "pass that key's ARN as --key-id" in here.fails(
+            f"file decrypt foreign.kwd -o - {options}", status=status
+        )
     assert here.run(f"file decrypt foreign.kwd -o - --key-id {own} --key-id {foreign}").stdout == "text"
 
     for name, options, suite in [("a", "", "0x0578"), ("b", "--signed", "0x0578"), ("c", "--unsigned", "0x0478")]:

@@ -21,7 +21,9 @@ def people(binary):
         approver = person_with(operator, allow("kms:GenerateRandom"), account=OTHER_ACCOUNT)
         auditor = person_with(operator, allow("keyward:LookupEvents"))
         operator(f"principal create {operator.person('second').arn} --kind operator --out second")
-        operator(f"approval require --allow-gaps PutKeyPolicy --approver arn:aws:iam::{OTHER_ACCOUNT}:user/{approver.name}")
+        operator(
+            f"approval require --allow-gaps PutKeyPolicy --approver arn:aws:iam::{OTHER_ACCOUNT}:user/{approver.name}"
+        )
         yield SimpleNamespace(operator=operator, author=author, approver=approver, auditor=auditor)
 
 

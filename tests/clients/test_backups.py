@@ -152,7 +152,9 @@ def test_nothing_gives_a_backup_identity_more(regions, job):
         create = ["principal", "create", f"{job.arn}-2", "--kind", "backup", "--kind", kind, "--outside"]
         assert "can do nothing else" in as_operator(*create)
     assert "uses certificates only" in as_operator("access-key", "create", job.arn)
-    assert "not an enabled user" in as_operator("approval", "require", "--allow-gaps", "DisableKey", "--approver", job.arn)
+    assert "not an enabled user" in as_operator(
+        "approval", "require", "--allow-gaps", "DisableKey", "--approver", job.arn
+    )
     assert "cannot need approval" in as_operator("approval", "require", "--allow-gaps", "RecordBackup")
     policy = job.directory / "policy.json"
     statement = {"Effect": "Allow", "Principal": "*", "Action": "kms:*", "Resource": "*"}

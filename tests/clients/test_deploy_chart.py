@@ -76,7 +76,9 @@ class Release:
 
     def found(self):
         """Runs the Job of the installation, without which the nodes wait."""
-        [job] = [it["metadata"]["name"] for it in self.namespace.get("jobs")["items"] if "-found-" in it["metadata"]["name"]]
+        [job] = [
+            it["metadata"]["name"] for it in self.namespace.get("jobs")["items"] if "-found-" in it["metadata"]["name"]
+        ]
         wait_until(lambda: "keyward cluster found" in self.wait(NODES[0], status=503))
         self.run_job(job)
 

@@ -104,7 +104,9 @@ def test_a_node_that_cannot_write_its_splits_fails_the_check(fleet):
     splits = data(fleet, FIRST) / "splits"
     # The node may create the file again between the two steps.
     wait_until(lambda: subprocess.run(f"rm {splits}; mkdir {splits}", shell=True, check=False).returncode == 0)
-    wait_until(lambda: "cannot write its splits" in fleet.run("cluster status --check", None, **fleet.variables()).stderr)
+    wait_until(
+        lambda: "cannot write its splits" in fleet.run("cluster status --check", None, **fleet.variables()).stderr
+    )
     splits.rmdir()
     fleet.until_whole(3)
 

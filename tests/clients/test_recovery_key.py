@@ -178,7 +178,8 @@ def test_a_key_is_created_with_its_region(site):
     assert site.nobody("snapshot verify born.snapshot --recovery-key born.key")["Restores"]
     for file, cause in [("born.key", "belongs offline"), ("born.key.pub", "another Region")]:
         assert cause in site.nobody.fails(
-            f"cluster init --keys-may-be-lost --root file --recovery-key {file} {site.first_machine('twin')}", status=FAILED
+            f"cluster init --keys-may-be-lost --root file --recovery-key {file} {site.first_machine('twin')}",
+            status=FAILED,
         )
         assert (site.data / file).exists()
 

@@ -26,7 +26,9 @@ def people(binary):
         iam = author.aws("iam", operator(f"access-key create {author.arn}"))
         key = author("key create --alias alias/orders")["Arn"]
         operator(f"principal create {operator.person('second').arn} --kind operator --out second")
-        operator(f"approval require --allow-gaps {GUARDED} CreateUser RemoveUserFromGroup CreateKey --approver {approver.arn}")
+        operator(
+            f"approval require --allow-gaps {GUARDED} CreateUser RemoveUserFromGroup CreateKey --approver {approver.arn}"
+        )
         yield SimpleNamespace(author=author, approver=approver, iam=iam, key=key)
 
 

@@ -50,7 +50,9 @@ def site(binary, module_directory):
 @pytest.fixture(scope="module")
 def lost(site):
     """A Region that has created, rotated and restricted keys after its backup, and was then killed."""
-    site.nobody(f"cluster init --keys-may-be-lost --root file --region {REGION} --recovery-key recovery.key {site.first_machine('first')}")
+    site.nobody(
+        f"cluster init --keys-may-be-lost --root file --region {REGION} --recovery-key recovery.key {site.first_machine('first')}"
+    )
     site.nobody("recovery-key create wrong.key")
     with site.running("first") as operator:
         for name in ["admin", "denied", "deleted"]:

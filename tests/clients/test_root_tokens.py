@@ -63,7 +63,16 @@ class Host:
         (self.directory / "keyward.toml").write_text(text)
         # Some tokens first generate an RSA key.
         return self.call(
-            "cluster", "init", "--keys-may-be-lost", "--operator-out=.", "--region", REGION, "--config", "keyward.toml", "--timeout", "60"
+            "cluster",
+            "init",
+            "--keys-may-be-lost",
+            "--operator-out=.",
+            "--region",
+            REGION,
+            "--config",
+            "keyward.toml",
+            "--timeout",
+            "60",
         )
 
     def init(self, module, **root):

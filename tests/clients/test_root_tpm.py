@@ -161,7 +161,8 @@ def test_a_new_root_needs_a_choice_of_the_boot_state_and_an_existing_one_does_no
     assert "--any-boot-state" in node.fails(without_choice) and not path.exists()
     first = site.machine(undecided)
     assert (
-        "pcrs = [0, 7]" in first.fails("cluster init --keys-may-be-lost --operator-out .") and not (first.directory / "root.tpm").exists()
+        "pcrs = [0, 7]" in first.fails("cluster init --keys-may-be-lost --operator-out .")
+        and not (first.directory / "root.tpm").exists()
     )
     node(f"snapshot save {tmp_path}/snapshot")
     plan = f"snapshot restore {tmp_path}/snapshot --roots-of {node.directory}/keyward.toml --allow-running-region --dry-run"

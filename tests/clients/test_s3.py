@@ -11,6 +11,7 @@ import zlib
 from parity import each
 from parity.access import new_name
 from parity.client import alias_name, key_id
+from s3_restarts import storing_plaintext
 from s3_support import DATA, LARGE, MIB, PARTS, bucket, dev, fails, key, sse
 from support import AWS_CLI, OTHER_REGION, REGION, run, wait_until
 
@@ -60,7 +61,7 @@ class TestEncryption:
         assert encryption(dev.put(bucket)) == ("aws:kms", key)
         assert encryption(dev.put(bucket, "b", **sse(other))) == ("aws:kms", other)
         dev.s3.delete_bucket_encryption(Bucket=bucket)
-        assert encryption(dev.put(bucket, "c")) == (None, None)
+        assert encryption(dev.put(bucket, "c")) == ("AES256", None)
         assert [dev.get(bucket, name) for name in "abc"] == [DATA] * 3
 
     def test_neither_the_disk_nor_the_etag_reveals_the_content(self, dev, bucket):
@@ -74,7 +75,9 @@ class TestEncryption:
         etags = [dev.put(bucket, name, body)["ETag"] for name in "ab"]
         etags.append(dev.put_part(dev.begin_upload(bucket), 1, body)["ETag"])
         assert len({md5, *etags}) == 4 and dev.head(bucket)["ETag"] == etags[0] and not is_on_disk()
-        assert dev.put(dev.bucket(), body=body)["ETag"] == md5 and is_on_disk()
+        assert dev.put(dev.bucket(), body=body)["ETag"] == md5 and not is_on_disk()
+        with storing_plaintext(dev.regions):
+            assert dev.put(dev.bucket(), body=body)["ETag"] == md5 and is_on_disk()
 
     def test_other_kinds_of_encryption_are_rejected(self, dev, bucket, key):
         fails("NotImplemented", dev.put, bucket, ServerSideEncryption="aws:kms:dsse")

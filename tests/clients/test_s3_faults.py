@@ -12,6 +12,7 @@ from botocore.exceptions import BotoCoreError, ClientError
 
 from parity import each
 from parity.client import altered
+from s3_restarts import storing_plaintext
 from s3_support import DATA, LARGE, MIB, PARTS, User, bucket, dev, fails, key, succeeds
 from support import OTHER_REGION, REGION, ROOT, Regions, run, wait_until
 
@@ -89,9 +90,10 @@ def test_a_bucket_key_expires_although_it_is_in_use(dev, key):
 
 @each("kind", ["encrypted", "multipart", "unencrypted"])
 def test_damaged_files_are_neither_served_nor_copied(dev, key, kind):
-    bucket = dev.bucket(None if kind == "unencrypted" else key)
     write, content = (dev.put_in_parts, LARGE) if kind == "multipart" else (dev.put, DATA)
-    path, far = new_file(dev, write, bucket), dev.in_region(OTHER_REGION)
+    with storing_plaintext(dev.regions) if kind == "unencrypted" else contextlib.nullcontext():
+        bucket = dev.bucket(None if kind == "unencrypted" else key)
+        path, far = new_file(dev, write, bucket), dev.in_region(OTHER_REGION)
     intact, targets = path.read_bytes(), [(dev, dev.bucket()), (far, far.bucket())]
     for damage in DAMAGE.values():
         path.write_bytes(damage(intact))

@@ -4,13 +4,12 @@ import base64
 import hashlib
 import itertools
 import json
-import os
-import signal
 import subprocess
 import tomllib
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
+import s3_restarts
 from parity import each
 from parity.access import OTHER_ACCOUNT, allow, deny, new_name
 from s3_support import ALL_S3, DATA, LARGE, PARTS, User, arn_of, fails, sse, succeeds
@@ -174,10 +173,8 @@ def test_an_xml_error_names_its_cause(dev, body, cause):
 
 
 def crash(user):
-    """Kills the S3 server, and waits for the next one."""
-    pid = user.regions.s3_pid()
-    os.kill(pid, signal.SIGKILL)
-    wait_until(lambda: not os.path.exists(f"/proc/{pid}") and succeeds(user.s3.list_buckets))
+    s3_restarts.crash(user.regions)
+    wait_until(lambda: succeeds(user.s3.list_buckets))
 
 
 @pytest.fixture(scope="module")
@@ -187,10 +184,9 @@ def configured(binary):
         dev = User(regions)
         dev.config = regions.data / "s3" / REGION / "keyward-s3.toml"
         defaults = dev.config.read_text()
-        dev.config.write_text(f"encrypt_new_buckets = false\n{defaults}")
-        crash(dev)
-        dev.old = dev.bucket()
-        assert encryption(dev.put(dev.old, "plain", b"plain")) == {}
+        with s3_restarts.storing_plaintext(regions):
+            dev.old = dev.bucket()
+            assert encryption(dev.put(dev.old, "plain", b"plain")) == {}
         dev.config.write_text(f"{defaults}\n[account_bytes]\ndefault = {LIMIT}\n{ACCOUNT} = 100_000_000\n")
         crash(dev)
         yield dev

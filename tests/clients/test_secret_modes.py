@@ -17,7 +17,18 @@ def node(binary, module_directory):
     with reserve_ports() as reserved:
         address = f"127.0.0.1:{reserved.getsockname()[1] + 1}"
         options = ["--address", address, "--listen", address, "--config", "keyward.toml", "--data", "data"]
-        run(binary, "cluster", "init", "--keys-may-be-lost", "--root=file", "--operator-out=.", "--region", REGION, *options, cwd=directory)
+        run(
+            binary,
+            "cluster",
+            "init",
+            "--keys-may-be-lost",
+            "--root=file",
+            "--operator-out=.",
+            "--region",
+            REGION,
+            *options,
+            cwd=directory,
+        )
         yield directory
 
 

@@ -191,7 +191,9 @@ def test_all_machines_are_replaced_twice(fleet):
 def test_a_region_that_was_set_up_by_hand_prints_its_description_and_takes_kits(fleet):
     address, config = f"{FIRST}:{fleet.port}", fleet.config(FIRST)
     options = f"--address {address} --listen {address} --config {config} --data {config.parent}/data"
-    fleet(f"cluster init --keys-may-be-lost --root file --region eu-west-1 {options} --operator-out . --recovery-key recovery.key")
+    fleet(
+        f"cluster init --keys-may-be-lost --root file --region eu-west-1 {options} --operator-out . --recovery-key recovery.key"
+    )
     fleet.start(FIRST)
     fleet.env |= {"KEYWARD_ENDPOINTS": address, "KEYWARD_CA": str(config.parent / "ca.pem")}
     fleet.env |= {"KEYWARD_OPERATOR_CERT": "operator.pem", "KEYWARD_OPERATOR_KEY": "operator.key"}

@@ -51,7 +51,9 @@ def generate() -> dict[str, str]:
     rules = [rule for rules in checks_page.groups().values() for rule in rules]
 
     def row(name: str, about: str) -> tuple[str, ...]:
-        alerts = [checks_page.link(it["alert"], "checks.md") for it in rules if re.search(rf"{name}(_bucket)?\b", it["expr"])]
+        alerts = [
+            checks_page.link(it["alert"], "checks.md") for it in rules if re.search(rf"{name}(_bucket)?\b", it["expr"])
+        ]
         meaning = [sentence(prose(helps[name])), notes.get(name), alerts and f"Alerts: {', '.join(alerts)}."]
         unexplained = [label for label in labels[name] if f"`{label}`" not in f"{notes.get(name)} {about}"]
         assert not unexplained, f"explain the labels {unexplained} of {name} in descriptions.toml"

@@ -67,7 +67,17 @@ def configure(node):
 
 def initialize(node):
     configure(node)
-    node("cluster", "init", "--keys-may-be-lost", "--config", node.config, "--region", node.region, "--operator-out", node.directory)
+    node(
+        "cluster",
+        "init",
+        "--keys-may-be-lost",
+        "--config",
+        node.config,
+        "--region",
+        node.region,
+        "--operator-out",
+        node.directory,
+    )
     node.start()
     create_caller(node, "admin")
 
