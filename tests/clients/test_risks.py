@@ -82,7 +82,9 @@ def test_a_command_needs_the_flag_of_its_risk_and_records_its_author(site, name)
 
 
 def test_the_manual_has_each_risk_with_its_flag():
-    rows = re.findall(r"^\| `([a-z-]+)` \|.*\| (?:`(.*)`|none) \|$", (ROOT / "docs/govern/risks.md").read_text(), re.M)
+    rows = re.findall(
+        r"^\| `([a-z-]+)` \|.*\| (?:`(.*)`|none) \|$", (ROOT / "docs/govern/risks.md").read_text(), re.MULTILINE
+    )
     assert dict(rows) == FLAGS and len(FLAGS) == int(re.search(r"ALL: \[Self; (\d+)\]", SOURCE)[1])
 
 
