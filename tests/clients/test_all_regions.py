@@ -100,11 +100,15 @@ def test_a_new_policy_and_a_deletion_ask_for_their_regions(sites):
     for command in [f"key policy put {key} policy.json", f"key schedule-deletion {key}", f"key delete-material {key}"]:
         assert "pass --all-regions, or --this-region" in here.fails(command, status=USAGE)
     assert all(it.works(f"key encrypt {key}") for it in callers)
-    here(f"key policy put {key} policy.json --all-regions")
-    assert all("explicit deny" in it.fails(f"key encrypt {key}") for it in callers)
+    for site in sites:
+        site(f"key policy put {key} policy.json --all-regions")
+        assert all("explicit deny" in it.fails(f"key encrypt {key}") for it in callers)
     for _ in range(2):
         here(f"key schedule-deletion {key} --all-regions")
         assert states(sites, key) == ["PendingReplicaDeletion", "PendingDeletion"]
+    for _ in range(2):
+        here(f"key cancel-deletion {key}")
+        assert states(sites, key) == ["Disabled", "Disabled"]
 
 
 def test_a_region_that_has_missed_a_rotation_calls_no_ciphertext_invalid(sites):

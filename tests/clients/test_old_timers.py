@@ -24,7 +24,7 @@ def test_a_deletion_from_an_old_disk_image_waits_for_a_person_or_for_seven_days(
         for key in keys:
             here(f"key schedule-deletion {key} --days 7 --this-region")
         image = here.take_image()
-        here(f"key cancel-deletion {needed}")
+        here(f"key cancel-deletion {needed} --this-region")
         here.multi_region_key(Site(regions, OTHER_REGION))
         here.return_to(image)
         wait_until(lambda: here("region status")["History"] != here("region status")["RegionId"])
@@ -34,7 +34,7 @@ def test_a_deletion_from_an_old_disk_image_waits_for_a_person_or_for_seven_days(
         assert overdue(here) == set(keys)
         assert "3 overdue deletions" in here.fails("region history --check", status=1)
 
-        here(f"key cancel-deletion {needed}")
+        here(f"key cancel-deletion {needed} --this-region")
         assert "nothing was deleted" in here.fails(f"region confirm-deletions {confirmed} {needed}")
         assert here(f"region confirm-deletions {confirmed}")["Deleted"] == 1
         assert (is_gone(here, confirmed), overdue(here)) == (True, {forgotten})

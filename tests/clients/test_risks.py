@@ -4,7 +4,7 @@ import json
 import re
 
 import pytest
-from root_support import USER, open_site
+from root_support import USER, open_site, write_secret
 from support import ACCOUNT, OTHER_REGION, REGION, ROOT, wait_until
 
 SOURCE = (ROOT / "crates/contract/model/src/risk.rs").read_text()
@@ -43,6 +43,13 @@ def set_recovery_key(machine):
     machine("recovery-key set recovery.key.pub")
 
 
+def before_root_in_file(site, machine):
+    passphrase = write_secret(machine.directory / "passphrase", "a passphrase that is long enough")
+    file = machine.root("file")["Root"]
+    machine(f"root rotate 1 {file} passphrase --params {machine.directory}/params --credential {passphrase}")
+    return f"root add 1 file --path {machine.directory}/second.key"
+
+
 def before_no_recovery_key(site, machine):
     set_recovery_key(machine)
     return "recovery-key remove"
@@ -62,8 +69,7 @@ def before_partial_approval(site, machine):
     return "approval require Destruction Access Resealing"
 
 
-# `test_peers_root.py` has the commands that give a node a root in a file.
-@pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag and name != "root-in-file"])
+@pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag])
 def test_a_command_needs_the_flag_of_its_risk_and_records_its_author(site, name):
     machine = found(site)
     command = globals()[f"before_{name.replace('-', '_')}"](site, machine)
@@ -104,20 +110,13 @@ def test_a_founding_ends_with_the_backup_rule_unless_keys_may_be_lost(site):
 def test_an_acceptance_ends_with_its_risk(site):
     machine = found(site)
     assert "no risk" in machine.fails("risk accept wide-link eu-west-3")
-    for number in range(2):
-        first = machine("root list")["Roots"][0]["Root"]
-        (machine.directory / "passphrase").touch(0o600)
-        (machine.directory / "passphrase").write_text("a passphrase that is long enough")
-        root = f"{machine.directory}/root-{number}"
-        second = machine(f"root add 1 passphrase --params {root}.params --credential {machine.directory}/passphrase")
-        machine(f"root remove 1 {first}")
-        assert "root-in-file" not in risks(machine)
-        machine(f"root add 1 file --path {root}.key")
-        machine(f"root remove 1 {second['RootId']}")
-        checked = machine.run(CHECK)
-        assert checked.returncode == 5 and "keyward risk accept root-in-file" in checked.stderr
-        machine("risk accept root-in-file")
-        wait_until(lambda: machine.run(CHECK).returncode == 0)
+    set_recovery_key(machine)
+    assert "no-recovery-key" not in risks(machine)
+    machine.run("secrets replace --yes")
+    wait_until(lambda: "keyward risk accept no-recovery-key" in machine.run(CHECK).stderr)
+    assert risks(machine)["no-recovery-key"]["Fault"]
+    machine("risk accept no-recovery-key")
+    assert "risk " not in machine.run(CHECK).stderr
 
 
 @pytest.mark.parametrize("is_narrowed", [False, True])

@@ -106,6 +106,16 @@ def test_enabling_a_name_leaves_a_key_disabled_that_was_disabled_alone(site, tmp
         assert current.opens() and not stolen.opens()
 
 
+def test_a_name_is_rotated_after_a_theft_without_opening_for_a_moment(site, tmp_path):
+    stolen = new_volume(site, site.server.address, tmp_path, "robbed")
+    site("tang disable robbed")
+    for key in site("key search --tag tang-name=robbed")["Keys"]:
+        site(f"key untag {key['KeyId']} tang-blocked")
+    current = Volume(tmp_path, f"http://{site.server.address}/robbed", site("tang rotate robbed")["Thumbprint"])
+    site("tang enable robbed")
+    assert current.opens() and not stolen.opens()
+
+
 def test_a_server_on_a_network_serves_only_named_ones(site):
     refused = site.fails("tang serve --listen 0.0.0.0:1", status=2)
     assert "name the networks of your machines with --allow" in refused

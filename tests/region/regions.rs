@@ -77,7 +77,8 @@ pub async fn a_multi_region_key_works_in_three_regions() {
     regions.run_ok(IRELAND, &["key", "enable", &key]);
 
     // The deletion of a primary waits for its replicas. A replica is deleted independently.
-    let scheduled = regions.json(VIRGINIA, &["key", "schedule-deletion", &key, "--days", "7", "--this-region"]);
+    let scheduled =
+        regions.json(VIRGINIA, &["key", "schedule-deletion", &key, "--days", "7", "--this-region"]);
     assert_eq!(scheduled["KeyState"], "PendingReplicaDeletion");
     assert!(scheduled["DeletionDate"].is_null());
     assert_eq!(code(encrypt(&clients[2], &key).await), "KMSInvalidStateException");
@@ -92,7 +93,7 @@ pub async fn a_multi_region_key_works_in_three_regions() {
         })
         .await;
     // A deleted replica returns only if it is created again.
-    regions.run_ok(VIRGINIA, &["key", "cancel-deletion", &key]);
+    regions.run_ok(VIRGINIA, &["key", "cancel-deletion", &key, "--this-region"]);
     regions.run_ok(VIRGINIA, &["key", "enable", &key]);
     RealEnv.sleep(Duration::from_millis(500)).await;
     assert!(

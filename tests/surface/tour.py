@@ -456,7 +456,7 @@ def replication(k: Shell, regions: Regions) -> None:
     k(f"key show {key}")
     k(f"key schedule-deletion {key} --this-region")
     k(f"key show {key}")
-    k(f"key cancel-deletion {key}")
+    k(f"key cancel-deletion {key} --this-region")
     k(f"key disable {key} --all-regions")
     k(f"key enable {key} --all-regions")
     k(f"key update-primary {key} {OTHER_REGION}")

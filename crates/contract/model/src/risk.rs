@@ -57,8 +57,8 @@ impl Risk {
             Self::RootInFile => RiskTexts {
                 name: "root-in-file",
                 danger: "with a root in a file, whoever has that node's disk has every key",
-                safe_way: "run `keyward root move-to-peers`",
-                flag: Some("--root file"),
+                safe_way: "use roots of another kind, as `keyward root move-to-peers` makes them",
+                flag: Some("--root-in-file"),
             },
             Self::NoRecoveryKey => RiskTexts {
                 name: "no-recovery-key",

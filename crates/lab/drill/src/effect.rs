@@ -75,7 +75,9 @@ fn key_effect(command: KeyCommand) -> Effect {
         KeyCommand::ScheduleDeletion { key_id, regions, .. } => {
             (key_id, KeyAction::Schedule, regions.all_regions)
         }
-        KeyCommand::CancelDeletion { key_id } => (key_id, KeyAction::Cancel, false),
+        KeyCommand::CancelDeletion { key_id, regions } => {
+            (key_id, KeyAction::Cancel, !regions.this_region)
+        }
         KeyCommand::Rotate { key_id, .. } => (key_id, KeyAction::Rotate, false),
         KeyCommand::SetDescription { key_id, .. } => (key_id, KeyAction::Describe, false),
         _ => return Effect::Other,

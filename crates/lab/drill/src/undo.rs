@@ -157,8 +157,7 @@ async fn change_of(drill: &Drill, deployment: &Deployment, step: &DrillStep) -> 
         return Some(Change::Begins(text.clone(), Remedy::Clear(BTreeSet::new())));
     }
     let allow = &drill.attach.as_ref()?.allow;
-    let enable = |was_enabled: bool| {
-        let command = text.replacen("disable", "enable", 1);
+    let enable = |command: String, was_enabled: bool| {
         let is_allowed =
             allow.iter().any(|it| split_words(&command).starts_with(&split_words(it.get_ref())));
         if was_enabled && is_allowed { Remedy::Run(Action::Run(command)) } else { Remedy::Unknown }
@@ -166,25 +165,30 @@ async fn change_of(drill: &Drill, deployment: &Deployment, step: &DrillStep) -> 
     let (disabled, pending) =
         (|name| format!("{name} is disabled"), |key| format!("{key} is pending deletion"));
     Some(match command {
-        Command::Key(KeyCommand::Disable { key_id, .. }) => {
+        Command::Key(KeyCommand::Disable { key_id, regions }) => {
+            let everywhere = !regions.this_region && key_id.contains("mrk-");
+            let scope = if everywhere { " --all-regions" } else { "" };
             // The drill begins only if its keys are enabled.
-            let remedy = enable(deployment.keys.values().any(|id| *id == key_id));
+            let was_enabled = deployment.keys.values().any(|id| *id == key_id);
+            let remedy = enable(format!("key enable {key_id}{scope}"), was_enabled);
             Change::Begins(disabled(key_id), remedy)
         }
         Command::Principal(PrincipalCommand::Disable { arn, .. }) => {
-            let remedy = enable(can_call(deployment, &step.region, &arn).await.is_some());
+            let was_enabled = can_call(deployment, &step.region, &arn).await.is_some();
+            let remedy = enable(text.replacen("disable", "enable", 1), was_enabled);
             Change::Begins(disabled(arn), remedy)
         }
         Command::Key(KeyCommand::Enable { key_id: name, .. })
         | Command::Principal(PrincipalCommand::Enable { arn: name, .. }) => {
             Change::Ends(disabled(name))
         }
-        Command::Key(KeyCommand::ScheduleDeletion { key_id, .. }) => {
+        Command::Key(KeyCommand::ScheduleDeletion { key_id, regions, .. }) => {
+            let scope = if regions.all_regions { "" } else { " --this-region" };
             // A forgotten deletion would destroy the key, so this needs no entry in `allow`.
-            let cancel = Action::Run(format!("key cancel-deletion {key_id}"));
+            let cancel = Action::Run(format!("key cancel-deletion {key_id}{scope}"));
             Change::Begins(pending(key_id), Remedy::Run(cancel))
         }
-        Command::Key(KeyCommand::CancelDeletion { key_id }) => Change::Ends(pending(key_id)),
+        Command::Key(KeyCommand::CancelDeletion { key_id, .. }) => Change::Ends(pending(key_id)),
         Command::Quota(command) => {
             let (name, _) = command.requested_quota()?;
             let what = format!(

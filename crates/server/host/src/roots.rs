@@ -5,9 +5,11 @@ use std::io::IsTerminal;
 
 use clap::Subcommand;
 use keyward_client::Client;
+use keyward_commands::risks;
 use keyward_commands::roots::{RootCall, remove, roots};
 use keyward_hsm::Sharing;
 use keyward_input::{Input, Kind};
+use keyward_model::Risk;
 use keyward_proto::v1;
 use keyward_roots::RootSpec;
 use keyward_terminal::output::{Format, outln, print_done, print_fields};
@@ -27,7 +29,6 @@ pub enum RootCommand {
     /// sealed for it
     #[command(after_help = "Examples:
   keyward root add 2 peers
-  keyward root add 2 file --path /etc/keyward/second.key
   keyward root add 2 pkcs11 --module /usr/lib/softhsm/libsofthsm2.so --token-label keyward --key-label root-2 \\
       --pin-file /etc/keyward/pin
   keyward root add 2 tpm --path /etc/keyward/root.tpm --pcrs 0,7
@@ -41,20 +42,25 @@ Each keeper of a share is an operator, and is the only one who can take that sha
     Add {
         /// Id of the node
         node: u64,
+        /// Accept that the node's disk opens every key, if this is the Region's first root in a file
+        #[arg(long, global = true)]
+        root_in_file: bool,
         #[command(subcommand)]
         spec: RootSpec,
     },
     /// Replace a root: add the new one, then remove the old one. For a Shamir root, use `add`, and
     /// `remove` once all shares are taken
     #[command(
-        after_help = "Example:\n  keyward root rotate 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a file \
-                      --path /etc/keyward/root-2027.key"
+        after_help = "Example:\n  keyward root rotate 2 file:3f9c0c6a7f4c2b1e8d5a6b7c8d9e0f1a peers"
     )]
     Rotate {
         /// Id of the node
         node: u64,
         /// Id of the old root, from `keyward root list`
         root: String,
+        /// Accept that the node's disk opens every key, if this is the Region's first root in a file
+        #[arg(long, global = true)]
+        root_in_file: bool,
         #[command(subcommand)]
         spec: RootSpec,
     },
@@ -76,7 +82,16 @@ Each keeper of a share is an operator, and is the only one who can take that sha
 }
 
 /// Adds a root to a node. All paths are those of the node.
-async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, Failure> {
+async fn add(
+    client: &Client,
+    node: u64,
+    mut spec: RootSpec,
+    root_in_file: bool,
+) -> Result<String, Failure> {
+    let is_file = matches!(spec, RootSpec::File(_));
+    if is_file && !root_in_file {
+        risks::refuse_if_new(client, Risk::RootInFile).await?;
+    }
     let keepers = match &mut spec {
         RootSpec::Shamir(root) => {
             root.shares = Some(u8::try_from(root.keepers.len()).unwrap_or(u8::MAX));
@@ -91,6 +106,9 @@ async fn add(client: &Client, node: u64, mut spec: RootSpec) -> Result<String, F
     let spec = toml::to_string(&spec).map_err(|e| Failure::new(e.to_string()))?;
     let request = v1::AddRootRequest { node_id: node, spec, keepers };
     let added = client.call(request).await?;
+    if is_file && root_in_file {
+        risks::record(client, Risk::RootInFile, "").await?;
+    }
     // The root was added, even if this call fails.
     for root in roots(client).await.unwrap_or_default().roots {
         if root.root_id == added.root_id && !root.reason.is_empty() {
@@ -109,9 +127,9 @@ pub async fn root(
         RootCommand::Call(command) => command.run(connect, format).await?,
         RootCommand::Probe(args) => probe(format, args).await?,
         RootCommand::Unlock(args) => crate::unlock::unlock(connect, args).await?,
-        RootCommand::Add { node, spec } => {
+        RootCommand::Add { node, spec, root_in_file } => {
             let shares = matches!(spec, RootSpec::Shamir(_));
-            let id = add(&connect.operator()?, node, spec).await?;
+            let id = add(&connect.operator()?, node, spec, root_in_file).await?;
             print_fields(format, &fields![NodeId = node, RootId = id]);
             if shares && format == Format::Table {
                 outln!(
@@ -122,9 +140,9 @@ pub async fn root(
                 );
             }
         }
-        RootCommand::Rotate { node, root, spec } => {
+        RootCommand::Rotate { node, root, spec, root_in_file } => {
             let client = &connect.operator()?;
-            let id = add(client, node, spec).await?;
+            let id = add(client, node, spec, root_in_file).await?;
             remove(client, node, root.clone()).await.map_err(|failure| {
                 failure.next(format!(
                     "{id} was added, but the old one was not removed: keyward root remove {node} \

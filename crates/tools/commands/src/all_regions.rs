@@ -124,8 +124,8 @@ pub async fn wait_for_regions(
         format,
         &reports,
         format!(
-            "the change stays in effect here, and the other Regions apply it once they receive it; \
-             check again with `keyward region status --change {change}`"
+            "the change stays in effect here, and the other Regions apply it once they receive it. \
+             To end access there at once, run the command there too. Check again with `keyward region status --change {change}`"
         )
         .as_str(),
     )

@@ -95,6 +95,7 @@ impl Command {
             Self::Fault(_) => "keyward fault list, keyward key list",
             Self::Tang(_) => "keyward tang list",
             Self::Hsm(_) => "keyward hsm list",
+            Self::Risk(_) => "keyward risk list",
             Self::Kmip(_) => {
                 "keyward key list, keyward kmip list --key-id KEY, keyward kmip client list --key-id KEY"
             }

@@ -197,10 +197,12 @@ For a key with replicas, it reports on each Region, and fails if it has missed o
         #[command(flatten)]
         regions: RegionsArgs,
     },
-    /// Cancel a scheduled deletion. The key is then disabled
+    /// Cancel a scheduled deletion, in every Region that has the key. The key is then disabled
     CancelDeletion {
         /// Id, ARN or alias of the key
         key_id: String,
+        #[command(flatten)]
+        regions: RegionsArgs,
     },
     /// Show the progress of a deletion
     #[command(subcommand)]
@@ -494,9 +496,8 @@ pub async fn key(
                 print_fields(format, &shown);
             }
         }
-        KeyCommand::CancelDeletion { key_id } => {
-            waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;
-            print_done(format, "cancelled: the key is disabled; `keyward key enable` enables it");
+        KeyCommand::CancelDeletion { key_id, regions } => {
+            replicas::cancel_deletion(connect, client, key_id, regions).await?;
         }
         KeyCommand::Deletion(DeletionCommand::Status { key_id }) => {
             let request = v1::GetKeyDeletionStatusRequest { key_id };

@@ -403,7 +403,10 @@ async fn forget(client: &Client, format: Format, region: &str) -> Result<(), Fai
         let access_keys = exposure.map(risks::access_keys).unwrap_or_default();
         print_fields(format, &fields![AccessKeysToReplace = access_keys]);
     } else {
-        outln!("{region} is removed: its nodes are rejected, and nothing waits for it any more");
+        outln!(
+            "{region} is removed: its nodes are rejected, and nothing waits for it any more.\nIf it still exists, it can \
+             use the replicas that it had, whatever you change here. So rotate those keys."
+        );
         exposure.into_iter().for_each(risks::print_access_keys);
     }
     Ok(())

@@ -3,7 +3,7 @@
 use clap::Subcommand;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use keyward_client::Client;
-use keyward_model::Risk;
+use keyward_model::{RegionVersion, Risk};
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, outln, print_done, print_list};
 use keyward_terminal::{Failure, fields, row};
@@ -58,6 +58,18 @@ pub fn refusal(risk: Risk) -> Failure {
         texts.safe_way,
         flag.unwrap_or_default()
     ))
+}
+
+/// Fails if the Region is free of a risk, and would demand that somebody accepts it.
+pub async fn refuse_if_new(client: &Client, risk: Risk) -> Result<(), Failure> {
+    let status = fetch_status(client).await?;
+    let demands_it = status.purpose == "production"
+        && !status.rehearsal
+        && status.region_version >= RegionVersion::RISKS.number().into();
+    match demands_it && status.risks.iter().all(|it| it.name != risk.name()) {
+        true => Err(refusal(risk)),
+        false => Ok(()),
+    }
 }
 
 /// Records the choice of an operator who has entered a risk with its flag.

@@ -113,7 +113,8 @@ pub fn prepare(args: &PrepareArgs, format: Format) -> Result<(), Failure> {
     backup.key         goes to the machine that runs `keyward backup run`
     recovery.key       goes offline after the next step; it opens every snapshot
 
-Start the nodes. Then fetch the operator's certificate, and pin the Region in the recovery key:
+Start the nodes. Then found the Region, fetch the operator's certificate, and pin the Region in the recovery key:
+  keyward cluster found --endpoint HOST:PORT,HOST:PORT,HOST:PORT --secret-file {0}/bootstrap.secret
   keyward cluster claim --endpoint HOST:PORT --secret-file {0}/bootstrap.secret \\
     --key {0}/operator.key --recovery-key {0}/recovery.key --out {0}",
             directory.display()

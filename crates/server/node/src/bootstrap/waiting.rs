@@ -190,7 +190,9 @@ impl Rounds<'_> {
         }
         if !self.waiting.is_released.load(Ordering::Relaxed) {
             let commands = "`keyward cluster found` or `keyward setup found`";
-            return Ok(Err(format!("{commands}, or an invitation")));
+            return Ok(Err(format!(
+                "{commands}, or an invitation. If this Region has existed before, restore it instead"
+            )));
         }
         if self.keys.is_none() {
             if let Some(file) = FirstKeys::missing_file(section) {

@@ -16,6 +16,7 @@ use crate::all_regions::{RegionReport, print_reports, region_client, set_enabled
 use crate::waiting;
 
 const DISABLED: &str = "disabled: every node rejects it";
+const PENDING: &str = "pending deletion: every node rejects it";
 
 /// In which Regions a command changes a key that has replicas.
 #[derive(Args, Clone, Copy)]
@@ -88,16 +89,20 @@ impl KeyRegions {
         print_reports(connect.output, &reports, next)
     }
 
-    /// Returns this Region's policy of the key, as it must read in another Region.
+    /// Returns a policy of the key, as it must read in one of its Regions.
     pub(super) fn policy_for(&self, policy: &str, replica: &v1::KeyReplica) -> String {
-        let own = self.0.iter().find(|it| it.endpoints.is_empty());
-        move_policy(policy, &own.unwrap_or(replica).region, &replica.region)
+        move_policy(policy, self.0.iter().map(|it| it.region.as_str()), &replica.region)
     }
 }
 
-/// Makes a policy's ARNs of keys and aliases name another Region. Otherwise a Deny would not apply there.
-fn move_policy(policy: &str, from: &str, to: &str) -> String {
-    policy.replace(&format!(":kms:{from}:"), &format!(":kms:{to}:"))
+/// Makes a policy's ARNs of keys name the Region `to`, because otherwise a Deny would not apply there. A policy
+/// that names that Region already, or several of `from`, was written for each of them.
+fn move_policy<'a>(policy: &str, from: impl Iterator<Item = &'a str>, to: &str) -> String {
+    let in_arn = |region: &str| format!(":kms:{region}:");
+    match &Vec::from_iter(from.map(in_arn).filter(|it| policy.contains(it)))[..] {
+        [only] if !policy.contains(&in_arn(to)) => policy.replace(only, &in_arn(to)),
+        _ => policy.to_owned(),
+    }
 }
 
 /// Returns the policy for a new replica: that of the file, or else a copy of the key's. `None` stands for the
@@ -129,7 +134,7 @@ pub(super) async fn policy_of_replica(
     if default.is_ok_and(|default| parsed(&default) == parsed(&policy)) {
         return Ok(None);
     }
-    Ok(Some(move_policy(&policy, key.arn.split(':').nth(3).unwrap_or_default(), region)))
+    Ok(Some(move_policy(&policy, key.arn.split(':').nth(3).into_iter(), region)))
 }
 
 /// Enables a key here, or in all its Regions.
@@ -142,7 +147,7 @@ pub(super) async fn enable(
     let which = RegionsArgs { all_regions, this_region: !all_regions };
     let Some(regions) = which.regions(client, &key_id).await? else {
         waiting(client.call(v1::EnableKeyRequest { key_id })).await?;
-        print_done(connect.output, "enabled, on every node");
+        print_done(connect.output, "enabled, on every node of this Region");
         return Ok(());
     };
     let enable = async |client: &Client, replica: &v1::KeyReplica| {
@@ -152,55 +157,86 @@ pub(super) async fn enable(
     regions.change(connect, client, enable).await
 }
 
-/// Disables a key, by default in all its Regions.
+/// Makes a change that loses nothing, by default in all Regions of a key. If those are unknown, it still makes it here.
+async fn change_everywhere(
+    (connect, client): (&ConnectArgs, &Client),
+    (key_id, which): (String, RegionsArgs),
+    here: impl AsyncFnOnce(String) -> Result<&'static str, Failure>,
+    in_each: impl AsyncFn(&Client, &v1::KeyReplica) -> Result<String, Failure>,
+) -> Result<(), Failure> {
+    let unknown = match which.regions(client, &key_id).await {
+        Ok(Some(regions)) => return regions.change(connect, client, in_each).await,
+        Ok(None) => None,
+        Err(failure) if which.all_regions => return Err(failure),
+        Err(failure) => Some(failure),
+    };
+    let done = here(key_id).await?;
+    if let Some(failure) = unknown {
+        let why = failure.message();
+        return Err(Failure::new(format!(
+            "this Region has made the change, but the key's other Regions are unknown: {why}"
+        ))
+        .next("run the command with --this-region in each other Region of the key"));
+    }
+    print_done(connect.output, done);
+    Ok(())
+}
+
 pub(super) async fn disable(
     connect: &ConnectArgs,
     client: &Client,
     key_id: String,
     which: RegionsArgs,
 ) -> Result<(), Failure> {
-    let unknown = match which.regions(client, &key_id).await {
-        Ok(Some(regions)) => {
-            let disable = async |client: &Client, replica: &v1::KeyReplica| match set_enabled(
-                client,
-                &replica.arn,
-                false,
-            )
-            .await
-            {
-                Ok(()) => Ok(DISABLED.to_owned()),
-                Err(_) if awaits_deletion(client, replica).await => {
-                    Ok("pending deletion: every node rejects it".to_owned())
-                }
-                Err(why) => Err(Failure::new(why)),
-            };
-            return regions.change(connect, client, disable).await;
-        }
-        Ok(None) => None,
-        Err(failure) if which.all_regions => return Err(failure),
-        // That must not keep the key enabled here.
-        Err(failure) => Some(failure),
+    let here = async |key_id| {
+        waiting(client.call(v1::DisableKeyRequest { key_id })).await?;
+        Ok(if which.this_region {
+            "disabled: every node of this Region rejects it"
+        } else {
+            DISABLED
+        })
     };
-    waiting(client.call(v1::DisableKeyRequest { key_id })).await?;
-    if let Some(failure) = unknown {
-        let why = failure.message();
-        return Err(Failure::new(format!(
-            "the key is disabled in this Region, but its other Regions are unknown: {why}"
-        ))
-        .next("run the command again, or run it with --this-region in each Region of the key"));
-    }
-    let scope =
-        if which.this_region { "disabled: every node of this Region rejects it" } else { DISABLED };
-    print_done(connect.output, scope);
-    Ok(())
+    let in_each = async |client: &Client, replica: &v1::KeyReplica| match set_enabled(
+        client,
+        &replica.arn,
+        false,
+    )
+    .await
+    {
+        Ok(()) => Ok(DISABLED.to_owned()),
+        Err(_) if awaits_deletion(client, replica).await.unwrap_or(false) => Ok(PENDING.to_owned()),
+        Err(why) => Err(Failure::new(why)),
+    };
+    change_everywhere((connect, client), (key_id, which), here, in_each).await
+}
+
+pub(super) async fn cancel_deletion(
+    connect: &ConnectArgs,
+    client: &Client,
+    key_id: String,
+    which: RegionsArgs,
+) -> Result<(), Failure> {
+    let cancel = async |client: &Client, key_id| {
+        waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;
+        Ok("cancelled: the key is disabled; `keyward key enable` enables it")
+    };
+    let in_each =
+        async |client: &Client, replica: &v1::KeyReplica| match awaits_deletion(client, replica)
+            .await?
+        {
+            true => cancel(client, id_of(replica)).await.map(str::to_owned),
+            false => Ok("no deletion is scheduled".to_owned()),
+        };
+    let here = async |key_id| cancel(client, key_id).await;
+    change_everywhere((connect, client), (key_id, which), here, in_each).await
 }
 
 /// Returns whether the key's deletion is scheduled in a Region. Cancelling that leaves it disabled.
-pub(super) async fn awaits_deletion(client: &Client, replica: &v1::KeyReplica) -> bool {
+async fn awaits_deletion(client: &Client, replica: &v1::KeyReplica) -> Result<bool, Failure> {
     let request = v1::DescribeKeyRequest { key_id: id_of(replica), ..Default::default() };
-    let key = client.call(request).await.ok().and_then(|it| it.key_metadata);
+    let key = client.call(request).await?.key_metadata;
     let states = [KeyState::PendingDeletion, KeyState::PendingReplicaDeletion].map(KeyState::name);
-    key.is_some_and(|key| states.contains(&key.key_state.as_str()))
+    Ok(key.is_some_and(|key| states.contains(&key.key_state.as_str())))
 }
 
 /// Returns the id by which a key's Region knows it.
@@ -216,11 +252,11 @@ pub(super) async fn schedule_deletion(
     days: i32,
 ) -> Result<(), Failure> {
     let schedule = async |client: &Client, replica: &v1::KeyReplica| {
-        if !awaits_deletion(client, replica).await {
+        if !awaits_deletion(client, replica).await? {
             let (key_id, pending_window_in_days) = (id_of(replica), Some(days));
             client.call(v1::ScheduleKeyDeletionRequest { key_id, pending_window_in_days }).await?;
         }
-        Ok("pending deletion: every node rejects it".to_owned())
+        Ok(PENDING.to_owned())
     };
     regions.change(connect, client, schedule).await
 }

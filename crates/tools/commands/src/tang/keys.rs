@@ -92,19 +92,24 @@ impl Maker {
         let (policy, (keys, dropped, others)) = (policy.to_string(), Default::default());
         let mut maker = Self { client, config, format, name, policy, keys, dropped, others };
         maker.look().await?;
-        let is_in_use = |key: &Key| Role::ALL.iter().any(|it| key.is_advertised(&maker.name, *it));
-        let blocks =
-            |key: &&Key| key.tag(BLOCK_TAG).is_some() || key.is_blocked() && is_in_use(key);
-        match maker.keys.iter().find(blocks) {
-            Some(key) => {
-                Err(Failure::new(format!("key {} of '{}' is disabled", key.0.key_id, maker.name))
-                    .next(format!(
-                        "if its machines may unlock again, first run `keyward tang enable {}`, and `keyward key enable` for a key that this leaves disabled",
-                        maker.name
-                    )))
-            }
-            None => Ok(maker),
-        }
+        maker.refuse(|key| key.tag(BLOCK_TAG).is_some())?;
+        Ok(maker)
+    }
+
+    fn refuse(&self, blocks: impl Fn(&Key) -> bool) -> Result<(), Failure> {
+        let Some(key) = self.keys.iter().find(|it| blocks(it)) else { return Ok(()) };
+        Err(Failure::new(format!("key {} of '{}' is disabled", key.0.key_id, self.name)).next(format!(
+            "if all its volumes may unlock again, first run `keyward tang enable {}`. After a theft, see \
+             docs/develop/disks.md#after-a-theft",
+            self.name
+        )))
+    }
+
+    /// Fails if an advertised key is disabled. Only a rotation replaces that.
+    fn check_advertised(&self) -> Result<(), Failure> {
+        self.refuse(|key| {
+            key.is_blocked() && Role::ALL.iter().any(|it| key.is_advertised(&self.name, *it))
+        })
     }
 
     async fn look(&mut self) -> Result<(), Failure> {
@@ -169,6 +174,7 @@ impl Maker {
     }
 
     pub async fn add(mut self) -> Result<(), Failure> {
+        self.check_advertised()?;
         if Role::ALL.into_iter().all(|role| self.advertised(role).is_some()) {
             return Err(Failure::new(format!("the name '{}' exists already", self.name))
                 .next("choose another one"));
@@ -190,6 +196,7 @@ impl Maker {
     }
 
     pub async fn replicate(mut self, region: &Region) -> Result<(), Failure> {
+        self.check_advertised()?;
         let first =
             self.keys.iter().find(|it| !it.is_blocked()).ok_or_else(|| unknown(&self.name))?;
         if first.0.key_arn.split(':').nth(3) == Some(region.as_str()) {
@@ -203,6 +210,7 @@ impl Maker {
     }
 
     pub async fn import(mut self, files: &[(KeyFile, bool)]) -> Result<(), Failure> {
+        self.refuse(Key::is_blocked)?;
         for (file, _) in files {
             let holders = search(&self.client, &file.point.thumbprints()[0]).await?;
             // Otherwise its volumes would still open after one of the two names is disabled.
