@@ -173,6 +173,21 @@ tests:
         eval_time: 29h
         exp_samples: []
 
+  - name: KeywardRiskNotAccepted
+    interval: 1m
+    input_series:
+      - series: keyward_risks_unaccepted{kms_region="bad", instance="n1"}
+        values: 1x120
+      - series: keyward_risks_unaccepted{kms_region="good", instance="n1"}
+        values: 1x30 0x90
+    promql_expr_test:
+      - expr: group(ALERTS{alertname="KeywardRiskNotAccepted", alertstate="firing", kms_region="bad"})
+        eval_time: 2h
+        exp_samples: [{ value: 1 }]
+      - expr: max_over_time(ALERTS{alertname="KeywardRiskNotAccepted", alertstate="firing", kms_region!="bad"}[2d])
+        eval_time: 2h
+        exp_samples: []
+
   - name: KeywardNoRecoveryKey
     interval: 1m
     input_series:

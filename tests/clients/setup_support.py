@@ -39,6 +39,8 @@ class Fleet:
         self.binary, self.directory, self.port = binary, directory, port
         self.region, self.store = directory / "region", directory / "store"
         self.env = without_settings() | PATIENT | {"XDG_STATE_HOME": str(directory / "state")}
+        # These machines share one disk.
+        self.env["KEYWARD_BACKUP_KEYS_MAY_BE_LOST"] = "true"
         self.processes: dict[str, Process] = {}
         self.region.mkdir()
 

@@ -12,7 +12,7 @@ from backup_seaweedfs import SECRET, Bucket, seaweedfs
 from backup_support import Job, with_old_records
 from follow_support import decrypts, protected
 from mock_s3 import error, mock_s3
-from support import OTHER_REGION, run, wait_until
+from support import OTHER_REGION, REGION, Regions, run, wait_until
 from test_access_commands import IAM
 
 
@@ -80,6 +80,18 @@ def test_keyward_s3_in_another_region(s3_regions, job):
     job.env["KEYWARD_BACKUP_S3_CA"] = other["AWS_CA_BUNDLE"]
     client(job).create_bucket(Bucket="scheduled-backups")
     check_real_store(s3_regions, job, "scheduled-backups")
+    assert "dependent-store" not in s3_regions.keyward("risk", "list")
+
+
+def test_a_bucket_in_the_regions_own_s3_server_is_a_risk(binary, tmp_path):
+    with Regions(binary, "--s3") as regions:
+        job, own = Job(regions, tmp_path), regions.env[REGION]
+        job.env |= {name: own[name] for name in ["AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"]}
+        job.env |= {"KEYWARD_BACKUP_S3_ENDPOINT": own["AWS_ENDPOINT_URL_S3"], "KEYWARD_BACKUP_S3_REGION": REGION}
+        job.env |= {"KEYWARD_BACKUP_S3_CA": own["AWS_CA_BUNDLE"], "KEYWARD_BACKUP_STORE": "s3://own-backups"}
+        client(job).create_bucket(Bucket="own-backups")
+        job("run")
+        assert "dependent-store" in regions.keyward("risk", "list")
 
 
 @pytest.mark.integration

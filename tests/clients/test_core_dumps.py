@@ -1,4 +1,4 @@
-"""No command allows a core dump (docs/govern/threat-model.md)."""
+"""No command allows a core dump (docs/reference/parties.md)."""
 
 import os
 import re

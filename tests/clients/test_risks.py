@@ -2,8 +2,10 @@
 
 import json
 import re
+import tempfile
 
 import pytest
+from processes import Process
 from root_support import USER, open_site, write_secret
 from support import ACCOUNT, OTHER_REGION, REGION, ROOT, wait_until
 
@@ -67,6 +69,20 @@ def before_wide_link(site, machine):
 def before_partial_approval(site, machine):
     machine(f"principal create arn:aws:iam::{ACCOUNT}:user/second --kind operator --out second")
     return "approval require Destruction Access Resealing"
+
+
+def before_dependent_store(site, machine):
+    set_recovery_key(machine)
+    return "backup run --to store"
+
+
+def before_unrestricted_service(site, machine):
+    machine("service register backup.example")
+    return "service restrict backup.example"
+
+
+def before_break_glass_shares(site, machine):
+    return "break-glass seal --shares 2 --threshold 2 --out shares"
 
 
 @pytest.mark.parametrize("name", [name for name, flag in FLAGS.items() if flag])
@@ -134,6 +150,37 @@ def test_the_access_keys_that_a_forgotten_region_knows_stay_listed(site, is_narr
     machine(f"access-key create {USER}")
     assert label not in risks(machine)
     wait_until(lambda: machine.run(CHECK).returncode == 0)
+
+
+def test_a_store_elsewhere_ends_the_risk_of_one_on_a_node(site):
+    machine = found(site)
+    before_dependent_store(site, machine)
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as elsewhere:
+        machine("backup run --to first --keys-may-be-lost")
+        machine(f"backup run --to {elsewhere}")
+        assert "dependent-store" not in risks(machine)
+        machine("backup run --to first")
+        assert "dependent-store" not in risks(machine), "one store elsewhere is enough"
+
+
+def test_a_refused_store_gets_no_snapshot(site):
+    machine = found(site)
+    before_dependent_store(site, machine)
+    (machine.directory / "store/snapshots").mkdir(parents=True)
+    assert "node 1" in machine.fails("backup run --to store")
+    assert not list((machine.directory / "store/snapshots").iterdir())
+
+
+def test_the_regions_budget_follows_the_memory_of_its_node(site):
+    machine = found(site)
+    for memory_mib in [1024, 4096]:
+        machine.kill()
+        script = f'mount -t tmpfs none /sys/fs/cgroup && echo {memory_mib << 20} >/sys/fs/cgroup/memory.max && exec "$0" server'
+        command = ["unshare", "--map-root-user", "--mount", "sh", "-c", script, machine.binary]
+        machine.process = Process(command, machine.log, env=machine.environment())
+        wait_until(lambda half=memory_mib << 19: f": {half}," in machine.run("quota budget list --timeout 1").stdout)
+    machine("quota budget set --all-accounts --limit 3GiB")
+    assert f": {3 << 30}," in machine.run("quota budget list").stdout
 
 
 def test_the_two_person_rule_without_names_guards_every_group(site):

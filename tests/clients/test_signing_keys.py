@@ -1,4 +1,4 @@
-"""Over a narrow link, a Region gets signing keys for its own name, and no secrets (docs/govern/threat-model.md)."""
+"""Over a narrow link, a Region gets signing keys for its own name, and no secrets (docs/reference/parties.md)."""
 
 import json
 from unittest import mock

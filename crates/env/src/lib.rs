@@ -6,6 +6,7 @@
 //! tasks. `clippy.toml` enforces it. This crate knows nothing about keys.
 
 mod log_limit;
+pub mod machine;
 pub mod sabotage;
 
 use std::fmt::Debug;

@@ -341,6 +341,9 @@ fn has_simple_path(arn: &str) -> bool {
 /// The beginning of a service principal's ARN. The rest is a DNS name, such as `backup.example`.
 pub const SERVICE_ARN_PREFIX: &str = "arn:aws:iam::000000000000:service/";
 
+/// The header in which Keyward's S3 server names the Region that it works for.
+pub const S3_REGION_HEADER: &str = "x-keyward-region";
+
 /// The kind of an IAM entity.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum EntityKind {

@@ -53,7 +53,8 @@ pub use error::{Denied, DeniedBy, KmsError, Throttle};
 pub use error_code::ErrorCode;
 pub use ids::{
     AccountId, AliasName, DomainKeyId, EntityKind, KeyArn, KeyId, KeyMaterialId, NodeId, PARTITION,
-    ParseIdError, PrincipalArn, Region, SERVICE_ARN_PREFIX, Timestamp, alias_arn, key_arn,
+    ParseIdError, PrincipalArn, Region, S3_REGION_HEADER, SERVICE_ARN_PREFIX, Timestamp, alias_arn,
+    key_arn,
 };
 pub use key_state::KeyState;
 pub use key_store::{

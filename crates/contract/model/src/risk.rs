@@ -23,6 +23,12 @@ pub enum Risk {
     OpenAuthority,
     /// The two-person rule is on, and lacks one of its groups.
     PartialApproval,
+    /// The only stores that jobs write to would be lost with the Region.
+    DependentStore,
+    /// A service has no limits. Its subject is the service's name.
+    UnrestrictedService,
+    /// Break-glass of an account opens with shares.
+    BreakGlassShares,
 }
 
 /// What people are told about a risk.
@@ -40,7 +46,7 @@ pub struct RiskTexts {
 
 impl Risk {
     /// All risks.
-    pub const ALL: [Self; 7] = [
+    pub const ALL: [Self; 10] = [
         Self::RootInFile,
         Self::NoRecoveryKey,
         Self::NoBackupRule,
@@ -48,6 +54,9 @@ impl Risk {
         Self::ExposedAccessKeys,
         Self::OpenAuthority,
         Self::PartialApproval,
+        Self::DependentStore,
+        Self::UnrestrictedService,
+        Self::BreakGlassShares,
     ];
 
     /// Returns its name, and what people are told about it.
@@ -95,6 +104,24 @@ impl Risk {
                 danger: "with a two-person rule that lacks Destruction, Access, Resealing or Restore, one person can still read or destroy a key",
                 safe_way: "run `keyward approval require` without names, or name all four groups",
                 flag: Some("--allow-gaps"),
+            },
+            Self::DependentStore => RiskTexts {
+                name: "dependent-store",
+                danger: "a backup store on a node's disk, or in the Region's own S3 server, is lost with the Region",
+                safe_way: "give `keyward backup run` a store on another machine, or in another S3 service",
+                flag: Some("--keys-may-be-lost"),
+            },
+            Self::UnrestrictedService => RiskTexts {
+                name: "unrestricted-service",
+                danger: "a service without limits can do all that its callers may do in KMS, and create grants that outlive its session",
+                safe_way: "pass --operation, --context-name or both to `keyward service restrict`",
+                flag: Some("--unrestricted"),
+            },
+            Self::BreakGlassShares => RiskTexts {
+                name: "break-glass-shares",
+                danger: "whoever seals break-glass with shares sees them all, and can keep a copy that opens it",
+                safe_way: "name keepers with `keyward break-glass seal --keeper`",
+                flag: Some("--sealer-sees-shares"),
             },
         }
     }

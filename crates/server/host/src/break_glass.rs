@@ -8,8 +8,9 @@ use std::path::{Path, PathBuf};
 use clap::{Subcommand, value_parser};
 use keyward_api::actions::{calls, parameters as p};
 use keyward_commands::access::{Actions, Request};
-use keyward_commands::break_glass::{BreakGlassCall, warn_about_shares};
-use keyward_model::AccountId;
+use keyward_commands::break_glass::BreakGlassCall;
+use keyward_commands::risks;
+use keyward_model::{AccountId, Risk};
 use keyward_terminal::output::{Format, check_secret_output, outln, print_done, print_json};
 use keyward_terminal::{ConnectArgs, Failure, NewFile};
 use zeroize::Zeroizing;
@@ -29,7 +30,7 @@ pub enum BreakGlassCommand {
 
 Each keeper needs a certificate of their own.
 
---shares and --out seal with a secret instead, which is split into files. That is weaker, because you see all of them. Give
+--shares and --out seal with a secret instead, which is split into files. That needs --sealer-sees-shares. Give
 each file to another person, and delete your copies. If the command fails or needs an approval, repeat it with the same
 options: it then uses the shares that it has written.")]
     Seal {
@@ -46,6 +47,9 @@ options: it then uses the shares that it has written.")]
         /// Directory for the files share-1, share-2 and so on
         #[arg(long, value_name = "DIR", requires = "shares", conflicts_with = "keepers")]
         out: Option<PathBuf>,
+        /// Take the risk that whoever runs this command keeps a copy of the shares
+        #[arg(long, requires = "shares", conflicts_with = "keepers")]
+        sealer_sees_shares: bool,
         /// How long break-glass stays open, in seconds [default: 3600]
         #[arg(long, value_name = "SECONDS")]
         valid: Option<u32>,
@@ -84,7 +88,17 @@ impl BreakGlassCommand {
             _ => Actions::as_operator(connect, account)?,
         };
         match self {
-            Self::Seal { shares: Some(shares), out: Some(out), threshold, valid, .. } => {
+            Self::Seal {
+                shares: Some(shares),
+                out: Some(out),
+                threshold,
+                valid,
+                sealer_sees_shares,
+                ..
+            } => {
+                if !sealer_sees_shares {
+                    risks::refuse_if_new(&actions.client, Risk::BreakGlassShares).await?;
+                }
                 let digest = prepare_shares(&out, shares, threshold)?;
                 let request = Request::new(calls::SealBreakGlass)
                     .with(p::SecretSha256, &digest)
@@ -100,8 +114,10 @@ impl BreakGlassCommand {
                      each to another person, and delete your copies",
                     out.display()
                 );
+                if sealer_sees_shares {
+                    risks::record(&actions.client, Risk::BreakGlassShares, "").await?;
+                }
                 print_done(actions.format, &done);
-                warn_about_shares("break-glass");
                 Ok(())
             }
             Self::Seal { keepers, threshold, valid, .. } => {

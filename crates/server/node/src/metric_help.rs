@@ -39,6 +39,7 @@ const HELP: &[(&str, &str)] = &[
     ("keyward_raft_voters", "Members that vote"),
     ("keyward_raft_voters_up", "Voters that respond to this node, including itself"),
     ("keyward_recovery_key_set", "1 if the Region has a recovery key"),
+    ("keyward_risks_unaccepted", "Risks of the Region that no operator has accepted"),
     ("keyward_root_failing", "1 while a root of this node fails, or cannot be opened"),
     ("keyward_root_grace_remaining_seconds", "How long keys stay usable if no root responds"),
     ("keyward_audit_uncommitted_records", "Audit records that no committed chain head covers yet"),

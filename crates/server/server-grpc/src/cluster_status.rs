@@ -43,7 +43,7 @@ pub fn status_response(cluster: ClusterStatus) -> v1::ClusterStatusResponse {
                         .map(|(name, text)| v1::NodeFinding { name, text })
                         .collect(),
                     disks: (member.faults.disks.into_iter())
-                        .map(|DiskSpace { directory, size_bytes, free_bytes }| v1::NodeDisk {
+                        .map(|DiskSpace { directory, size_bytes, free_bytes, .. }| v1::NodeDisk {
                             directory,
                             size_bytes,
                             free_bytes,

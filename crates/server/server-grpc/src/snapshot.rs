@@ -64,10 +64,29 @@ impl Handlers {
             bytes: r.bytes,
             has_recovery_key: r.has_recovery_key,
             has_audit: r.has_audit,
+            is_dependent: r.depends_on_region,
+            keys_may_be_lost: r.keys_may_be_lost,
         };
         let stored = self.kms.cluster.record_backup(call, stored).await?;
         let witnessed_ms = Some(self.kms.node().witnessed_time().0);
         Ok(v1::RecordBackupResponse { stored_ms: stored.0, witnessed_ms })
+    }
+
+    pub async fn check_store(
+        &self,
+        call: OperatorCall,
+        r: &v1::CheckStoreRequest,
+    ) -> Handled<v1::CheckStoreResponse> {
+        use keyward_service::{StoreDependence, StorePlace};
+        let place =
+            StorePlace { file_system: r.file_system.as_deref(), region: r.region.as_deref() };
+        let (depends_on_region, reason, needs_acceptance) =
+            match self.kms.cluster.check_store(call, place).await? {
+                StoreDependence::Independent => (Some(false), String::new(), false),
+                StoreDependence::Unknown => (None, String::new(), false),
+                StoreDependence::Dependent { why, is_allowed } => (Some(true), why, !is_allowed),
+            };
+        Ok(v1::CheckStoreResponse { depends_on_region, reason, needs_acceptance })
     }
 
     pub async fn check_last_backup(

@@ -77,6 +77,7 @@ pub use cluster::roots::{RootStore, StoredRoot};
 pub use cluster::snapshot::{SnapshotJob, snapshot_error, snapshot_of_stopped_node};
 pub use cluster::splits::Unlocker;
 pub use cluster::status::{ClusterStatus, MemberStatus};
+pub use cluster::store_dependence::{StoreDependence, StorePlace};
 pub use cluster::{Cluster, InitializationRequest};
 pub use digest::sha256;
 pub use emulation::{

@@ -248,6 +248,9 @@ pub struct DiskSpace {
     pub size_bytes: u64,
     /// What the node can still use of it.
     pub free_bytes: u64,
+    /// Identifies its file system.
+    #[serde(with = "keyward_state::codec::Since::<19>")]
+    pub file_system: Option<String>,
 }
 
 /// A request about a node's trail. Serialized by position.

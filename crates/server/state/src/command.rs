@@ -803,6 +803,14 @@ pub enum Command {
         /// The operator.
         by: PrincipalArn,
     },
+    /// Says how much memory a node can spare for rows.
+    ReportMemory {
+        /// The node.
+        #[serde(with = "crate::codec::Requires::<19>")]
+        node: NodeId,
+        /// The memory.
+        bytes: u64,
+    },
 }
 
 impl Command {

@@ -6,7 +6,7 @@
 //! * `layout.rs`, `parts.rs` and `labels.rs`: the names of the objects. `manifest.rs`: what a store knows besides.
 //! * `catalog.rs` orders the snapshots by their lineage. `earlier.rs` is for those that have none.
 //! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`,
-//!   `comparison.rs` and `retention.rs`. `follow.rs` stores the changes between two runs.
+//!   `dependence.rs`, `comparison.rs` and `retention.rs`. `follow.rs` stores the changes between two runs.
 //! * `rule.rs`: the backup rule, and what is in no backup.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]
@@ -15,6 +15,7 @@
 pub mod catalog;
 mod chain_ends;
 pub mod comparison;
+mod dependence;
 pub mod earlier;
 mod follow;
 #[cfg(test)]

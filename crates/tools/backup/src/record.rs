@@ -15,6 +15,7 @@ use crate::store::Store;
 pub async fn record(
     (client, store): (&Client, &Store),
     stored: &Stored,
+    (depends_on_region, keys_may_be_lost): (Option<bool>, bool),
     manifest: &mut Manifest,
     report: &mut Report,
 ) -> Result<Option<i64>, Failure> {
@@ -25,6 +26,8 @@ pub async fn record(
         bytes: *bytes,
         has_recovery_key: header.has_recovery_key(),
         has_audit: report.problems.is_empty(),
+        depends_on_region,
+        keys_may_be_lost,
     };
     let call = client.call_with(Retry::Safe, request);
     let v1::RecordBackupResponse { stored_ms, witnessed_ms } = call.await?;

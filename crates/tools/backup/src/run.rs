@@ -18,7 +18,7 @@ use crate::manifest::Manifest;
 use crate::record::{confirm, record};
 use crate::retention::Retention;
 use crate::store::{S3Options, Store};
-use crate::{comparison, follow, layout, open, signed_heads, snapshots, trails};
+use crate::{comparison, dependence, follow, layout, open, signed_heads, snapshots, trails};
 
 /// The options of `keyward backup run`.
 #[derive(Args)]
@@ -36,6 +36,9 @@ pub struct RunArgs {
     /// Neither renew the certificate nor update the CA file, because something else does
     #[arg(long, env = "KEYWARD_BACKUP_NO_RENEW", value_parser = BoolishValueParser::new())]
     no_renew: bool,
+    /// Accept a store that would be lost with the Region: on a node's disk, or in its own S3 server
+    #[arg(long, env = "KEYWARD_BACKUP_KEYS_MAY_BE_LOST", value_parser = BoolishValueParser::new())]
+    keys_may_be_lost: bool,
     #[command(flatten)]
     retention: Retention,
     #[command(flatten)]
@@ -171,8 +174,17 @@ pub async fn run_once(
     let known = Manifest::read(&store).await?;
     let received = snapshots::receive(&client, &store).await;
     let mut catalog = StoreCatalog::read(&store, Trust::Labels).await?;
+    let mut is_dependent = None;
     let mut manifest = match received {
         Ok(received) => {
+            // A store that has backups goes on getting them. The Region then reports the risk.
+            let may_refuse = !args.keys_may_be_lost && catalog.snapshots().is_empty();
+            match dependence::check((&client, &store), &received.header, may_refuse).await {
+                Err(failure) if may_refuse => return Err(failure),
+                checked => {
+                    is_dependent = report.note("the store was not checked", checked).flatten()
+                }
+            }
             let mut manifest = check_region((&store, &catalog), known, &received.header)?;
             put_snapshot((&client, &store), (received, &mut catalog), &mut manifest, &mut report)
                 .await?;
@@ -223,7 +235,8 @@ pub async fn run_once(
     let mut witnessed_ms = None;
     if let Some(stored) = checked {
         report.note("the snapshot was not labelled", catalog.add_labels(&store).await);
-        let recorded = record((&client, &store), stored, &mut manifest, &mut report).await;
+        let risk = (is_dependent, args.keys_may_be_lost);
+        let recorded = record((&client, &store), stored, risk, &mut manifest, &mut report).await;
         witnessed_ms = report.note("this backup was not recorded", recorded).flatten();
     }
     report.is_renewed = report.note("the credentials were not renewed", renewal) == Some(true);

@@ -125,6 +125,21 @@ impl Store {
         }
     }
 
+    /// Identifies the file system, if the store is a directory.
+    #[must_use]
+    pub fn file_system(&self) -> Option<String> {
+        keyward_env::machine::file_system_of(&self.local_path("")?)
+    }
+
+    /// Returns the Region that Keyward's S3 server works for, if that has answered a call of this store.
+    #[must_use]
+    pub fn serving_region(&self) -> Option<String> {
+        match &self.0 {
+            Backend::Directory(_) => None,
+            Backend::Bucket(bucket) => bucket.serving_region(),
+        }
+    }
+
     /// Returns the objects in a folder and in its subfolders, in any order.
     pub fn list<'a>(&'a self, folder: &'a str) -> Call<'a, Vec<Object>> {
         Box::pin(async move {

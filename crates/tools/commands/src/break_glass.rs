@@ -65,9 +65,7 @@ async fn status(actions: &Actions) -> Result<(), Failure> {
     }
     for seal in seals.iter().filter(|seal| seal.status == "Sealed") {
         let what = format!("break-glass of account {}", seal.changed.account);
-        if seal.keepers.is_empty() {
-            warn_about_shares(&what);
-        } else if seal.has_enough_keepers == Some(false) {
+        if !seal.keepers.is_empty() && seal.has_enough_keepers == Some(false) {
             errln!(
                 "warning: {what} cannot be opened: too few keepers are enabled and separate people. \
                  Give each a certificate for a key of their own, or seal it again"
@@ -96,12 +94,4 @@ fn print_changes(opening: &Closing) {
     if let Some(more @ 1..) = opening.unlisted_changes {
         outln!("and {more} more: see `keyward audit query`");
     }
-}
-
-/// Warns that a seal with shares is weaker than one with keepers.
-pub fn warn_about_shares(what: &str) {
-    errln!(
-        "warning: {what} opens with shares, and whoever sealed it has seen them all. Name keepers \
-         instead: keyward break-glass seal --threshold 2 --keeper user/NAME --keeper user/NAME"
-    );
 }

@@ -98,6 +98,10 @@ impl Server {
             headers.insert(CONNECTION, HeaderValue::from_static("close"));
         }
         headers.entry("x-amz-request-id").or_insert(id.parse().expect("hexadecimal digits"));
+        // A backup job finds out from it that this bucket would be lost with its Region.
+        if let Ok(region) = self.region.parse() {
+            headers.entry(keyward_model::S3_REGION_HEADER).or_insert(region);
+        }
         response
     }
 

@@ -2,6 +2,9 @@
 {{- define "keyward.storeVariables" -}}
 {{- $s3 := .Values.backup.s3 -}}
 - {name: TMPDIR, value: /tmp}
+{{- if .Values.keysMayBeLost }}
+- {name: KEYWARD_BACKUP_KEYS_MAY_BE_LOST, value: "true"}
+{{- end }}
 {{- if $s3.url }}
 - {name: KEYWARD_BACKUP_STORE, value: {{ quote $s3.url }}}
 - {name: KEYWARD_BACKUP_S3_ENDPOINT, value: {{ quote $s3.endpoint }}}

@@ -6,6 +6,7 @@ mod certificates;
 mod gauges;
 mod links;
 mod members;
+mod risks;
 mod root_cycle;
 mod roots;
 mod space;
@@ -32,6 +33,7 @@ pub fn start(kms: &Arc<Kms<RealEnv>>, config: &Config, metrics: Option<&Metrics>
     RealEnv.spawn(members::watch(Arc::clone(kms), metrics.cloned()));
     RealEnv.spawn(space::watch(Arc::clone(kms), config.clone()));
     RealEnv.spawn(certificates::watch(Arc::clone(kms)));
+    RealEnv.spawn(risks::watch(Arc::clone(kms)));
 }
 
 async fn watch_node(kms: Arc<Kms<RealEnv>>, lag_max: Duration, metrics: Option<Metrics>) {

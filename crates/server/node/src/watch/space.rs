@@ -31,7 +31,7 @@ pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
 #[expect(clippy::cast_precision_loss, reason = "gauges are floating-point numbers")]
 fn measure(config: &Config) -> Vec<DiskSpace> {
     let measure = |(name, directory): (&'static str, std::path::PathBuf)| {
-        let disk = rustix::fs::statvfs(directory).ok()?;
+        let disk = rustix::fs::statvfs(&directory).ok()?;
         // As for `df`, blocks that are reserved for others are no part of the size.
         let reserved = disk.f_bfree.saturating_sub(disk.f_bavail);
         let [size_bytes, free_bytes] = [disk.f_blocks.saturating_sub(reserved), disk.f_bavail]
@@ -39,7 +39,8 @@ fn measure(config: &Config) -> Vec<DiskSpace> {
         metrics::gauge!("keyward_disk_size_bytes", "directory" => name).set(size_bytes as f64);
         metrics::gauge!("keyward_disk_free_bytes", "directory" => name).set(free_bytes as f64);
         metrics::gauge!("keyward_disk_unwritable", "directory" => name).set(0);
-        Some(DiskSpace { directory: name.to_owned(), size_bytes, free_bytes })
+        let file_system = keyward_env::machine::file_system_of(&directory);
+        Some(DiskSpace { directory: name.to_owned(), size_bytes, free_bytes, file_system })
     };
     let directories = [("data", config.node.data.clone()), ("audit", config.audit_directory())];
     directories.into_iter().filter_map(measure).collect()

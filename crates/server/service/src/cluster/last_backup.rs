@@ -3,9 +3,12 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_model::{KmsError, Timestamp};
+use keyward_model::{KmsError, Risk, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{BackupCommand, BackupRecord, Command, JournalPosition, Lookup, Retention};
+use keyward_state::{
+    BackupCommand, BackupRecord, Command, JournalPosition, Lookup, RegionVersion, Retention,
+    RiskId, StoreKinds,
+};
 
 use super::Cluster;
 use crate::access::call::OperatorCall;
@@ -36,6 +39,10 @@ pub struct StoredBackup {
     pub has_recovery_key: bool,
     /// Whether the job has also copied the audit trails of all members.
     pub has_audit: bool,
+    /// Whether the store would be lost with the Region, if the job knows.
+    pub is_dependent: Option<bool>,
+    /// Whether the job was told to accept that.
+    pub keys_may_be_lost: bool,
 }
 
 /// How the Region's current state relates to a backup that it has recorded.
@@ -78,7 +85,18 @@ impl<E: NodeEnv> Cluster<E> {
         stored: StoredBackup,
     ) -> Result<Timestamp, KmsError> {
         require_job(&call)?;
-        let StoredBackup { taken, location, bytes, has_recovery_key, has_audit } = stored;
+        let StoredBackup {
+            taken,
+            location,
+            bytes,
+            has_recovery_key,
+            has_audit,
+            is_dependent,
+            keys_may_be_lost,
+        } = stored;
+        if is_dependent.is_some() {
+            call.state.version().require(RegionVersion::RISKS, "DependsOnRegion")?;
+        }
         check_text("Location", &location)?;
         if taken.0 <= 0 {
             return Err(KmsError::validation("TakenMs must be the time in the snapshot's header"));
@@ -97,8 +115,14 @@ impl<E: NodeEnv> Cluster<E> {
             bytes,
             has_recovery_key,
             audit_copied: has_audit.then_some(taken),
+            stores: StoreKinds::of(is_dependent, stored),
         };
         self.host.change(call.deadline, Command::RecordBackup(Box::new(record))).await?;
+        let risk = RiskId { risk: Risk::DependentStore, subject: String::new() };
+        if keys_may_be_lost && is_dependent == Some(true) && call.state.acceptance(&risk).is_none()
+        {
+            self.record_acceptance(risk, &call.caller.principal, call.deadline).await?;
+        }
         Ok(stored)
     }
 

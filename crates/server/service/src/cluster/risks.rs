@@ -44,6 +44,14 @@ impl<E: NodeEnv> Cluster<E> {
         state.risks(now).map(status).collect()
     }
 
+    /// Returns how many risks fail the check of the Region. It may read all access keys.
+    #[must_use]
+    pub fn unaccepted_risks(&self) -> usize {
+        let state = self.host.node.state();
+        let present = state.risks(self.host.node.region_now());
+        present.filter(|id| state.demands_acceptance() && state.acceptance(id).is_none()).count()
+    }
+
     /// Records that the caller accepts a present risk.
     pub async fn accept_risk(
         &self,

@@ -223,7 +223,10 @@ impl<E: NodeEnv> Cluster<E> {
             .or_else(|| findings.get(super::findings::BEHIND).cloned())
             .or_else(|| self.pause());
         let findings = findings.into_iter().map(|(name, text)| (name.to_owned(), text)).collect();
-        let (material_checked, disks) = (self.material_checked(), self.disks.lock().clone());
+        let (material_checked, mut disks) = (self.material_checked(), self.disks.lock().clone());
+        if state.version() < RegionVersion::RISKS {
+            disks.iter_mut().for_each(|disk| disk.file_system = None);
+        }
         NodeFaults { outage, failing_roots, findings, material_checked, disks }
     }
 

@@ -326,6 +326,7 @@ impl Tx<'_, State> {
             }
             Command::DeleteAccessKey { id } => self.identities().delete_access_key(id),
             Command::RecordAccessKeyUses { uses } => self.identities().record_access_key_uses(uses),
+            Command::ReportMemory { node, bytes } => self.budgets().report_memory(*node, *bytes),
             Command::SetBudget { scope, bytes } => self.budgets().set_budget(*scope, *bytes),
             Command::RemoveEndedRows { rows, delivered } => {
                 self.remove_ended_rows(rows, *delivered)

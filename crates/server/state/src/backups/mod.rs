@@ -24,7 +24,7 @@ pub use self::journal::Journal;
 pub use self::journal::Lookup;
 pub use self::lineage::StateLineage;
 pub use self::lineage::TrailEnd;
-pub use self::reports::{BackupRecord, InBackups, Retention};
+pub use self::reports::{BackupRecord, InBackups, Retention, StoreKinds};
 pub use self::stores::StoreRecord;
 
 /// This part of the state: its own rows and indexes, with all earlier parts nested inside.

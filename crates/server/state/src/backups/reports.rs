@@ -14,6 +14,8 @@ use crate::tx::Tx;
 
 /// The most stores whose retention is known. A further one replaces the one that was silent longest.
 const STORES_MAX: usize = 8;
+/// A store that gets no backup for longer has no job, because a job's interval is at most seven days.
+const SILENCE_MS_MAX: i64 = 8 * Timestamp::DAY_MS;
 
 /// A snapshot that is in a store, as the job reports it. The times are those of the wall clock.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -33,6 +35,31 @@ pub struct BackupRecord {
     pub has_recovery_key: bool,
     /// When a job last copied the audit trails of all members.
     pub audit_copied: Option<Timestamp>,
+    /// Which kinds of store the jobs write to.
+    #[serde(with = "codec::Since::<19>")]
+    pub stores: StoreKinds,
+}
+
+/// When a job last wrote to a store that would be lost with the Region, and to one that would not.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+pub struct StoreKinds {
+    dependent: Option<Timestamp>,
+    independent: Option<Timestamp>,
+}
+
+impl StoreKinds {
+    /// Describes one backup. `is_dependent` is `None` if its job does not know.
+    #[must_use]
+    pub fn of(is_dependent: Option<bool>, stored: Timestamp) -> Self {
+        let when = |kind| (is_dependent == Some(kind)).then_some(stored);
+        Self { dependent: when(true), independent: when(false) }
+    }
+
+    pub(crate) fn all_depend(self) -> bool {
+        let is_given_up =
+            |by: Timestamp| self.independent.is_none_or(|it| by.0 - it.0 > SILENCE_MS_MAX);
+        self.dependent.is_some_and(is_given_up)
+    }
 }
 
 meta_row! {
@@ -101,7 +128,12 @@ impl Tx<'_, BackupsPart> {
     pub(crate) fn record_backup(&mut self, record: &BackupRecord) -> Outcome {
         let earlier = self.state.last_backup.as_ref().and_then(|last| last.audit_copied);
         let audit_copied = record.audit_copied.or(earlier);
-        self.put_last_backup(BackupRecord { audit_copied, ..record.clone() });
+        let known = self.state.last_backup.as_ref().map(|last| last.stores).unwrap_or_default();
+        let stores = StoreKinds {
+            dependent: record.stores.dependent.or(known.dependent),
+            independent: record.stores.independent.or(known.independent),
+        };
+        self.put_last_backup(BackupRecord { audit_copied, stores, ..record.clone() });
         DONE
     }
 }

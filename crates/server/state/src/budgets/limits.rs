@@ -7,7 +7,7 @@ use std::sync::Arc;
 use keyward_model::limits::{
     ACCOUNT_BUDGET_BYTES_DEFAULT, BUDGET_BYTES, BUDGETS_MAX, REGION_BUDGET_BYTES_DEFAULT,
 };
-use keyward_model::{AccountId, KmsError, RegionVersion};
+use keyward_model::{AccountId, KmsError, NodeId, RegionVersion};
 use serde::{Deserialize, Serialize};
 
 use crate::budgets::BudgetsPart;
@@ -42,6 +42,17 @@ impl fmt::Display for BudgetScope {
 pub(crate) struct Budgets {
     #[serde(with = "codec::Requires::<5>")]
     pub(crate) bytes: BTreeMap<BudgetScope, u64>,
+    #[serde(with = "codec::Since::<19>")]
+    nodes: BTreeMap<NodeId, NodeMemory>,
+}
+
+/// What the memory of one node allows.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct NodeMemory {
+    /// The bytes that it has reported.
+    spare: u64,
+    /// Those, or more if the Region nearly used them already, so that an upgrade or a new node stops no account.
+    budget: u64,
 }
 
 meta_row! {
@@ -75,11 +86,23 @@ impl BudgetsPart {
         let set = |scope| self.limits.bytes.get(&scope).copied();
         let of_each = set(BudgetScope::EachAccount).unwrap_or(ACCOUNT_BUDGET_BYTES_DEFAULT);
         let (used, default) = match scope {
-            BudgetScope::Region => (self.footprint.total(), REGION_BUDGET_BYTES_DEFAULT),
+            BudgetScope::Region => (self.footprint.total(), self.budget_of_smallest_node()),
             BudgetScope::EachAccount => (0, of_each),
             BudgetScope::Account(account) => (self.footprint.of(account), of_each),
         };
         BudgetUse { used, limit: set(scope).unwrap_or(default), is_set: set(scope).is_some() }
+    }
+
+    fn budget_of_smallest_node(&self) -> u64 {
+        let members =
+            self.limits.nodes.iter().filter(|(id, _)| self.node_certificates.contains_key(id));
+        members.map(|(_, it)| it.budget).fold(REGION_BUDGET_BYTES_DEFAULT, u64::min)
+    }
+
+    /// Returns how much memory a node can spare for rows, as far as the Region knows.
+    #[must_use]
+    pub fn spare_bytes_of(&self, node: NodeId) -> u64 {
+        self.limits.nodes.get(&node).map_or(REGION_BUDGET_BYTES_DEFAULT, |it| it.spare)
     }
 
     /// Returns the budgets of the accounts that have rows or a budget of their own.
@@ -142,10 +165,20 @@ impl Tx<'_, BudgetsPart> {
             let budget = self.state.budget(scope);
             (2 * budget.used > budget.limit).then_some((scope, 2 * budget.used))
         });
-        let budgets = Budgets { bytes: raised.collect() };
+        let budgets = Budgets { bytes: raised.collect(), ..Budgets::default() };
         if !budgets.bytes.is_empty() {
             self.put_budgets(budgets);
         }
+    }
+
+    pub(crate) fn report_memory(&mut self, node: NodeId, spare: u64) -> Outcome {
+        self.state.version().require(RegionVersion::RISKS, "a node's memory")?;
+        let mut budgets = Budgets::clone(&self.state.limits);
+        let budget = spare.max(self.state.footprint.total() / 4 * 5);
+        budgets.nodes.insert(node, NodeMemory { spare, budget });
+        budgets.nodes.retain(|id, _| self.state.node_certificates.contains_key(id));
+        self.put_budgets(budgets);
+        DONE
     }
 
     pub(crate) fn set_budget(&mut self, scope: BudgetScope, bytes: Option<u64>) -> Outcome {

@@ -5,14 +5,14 @@ use std::sync::Arc;
 
 use keyward_api::guards::Approval;
 use keyward_model::root_kinds::FILE;
-use keyward_model::{PrincipalArn, Region, RegionVersion, Risk, Timestamp};
+use keyward_model::{PrincipalArn, Region, RegionVersion, Risk, SERVICE_ARN_PREFIX, Timestamp};
 use serde::{Deserialize, Serialize};
 
 use crate::invariants::Found;
 use crate::outcome::{DONE, Outcome};
 use crate::tables::{Declaration, Schema, meta_row};
 use crate::tx::Tx;
-use crate::{AccessKey, Purpose, codec};
+use crate::{AccessKey, Openers, Purpose, codec};
 
 /// One instance of a risk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -134,6 +134,20 @@ impl RisksPart {
             Risk::PartialApproval => region_if(
                 (self.approval_rule().as_ref())
                     .is_some_and(|rule| Approval::leaves_gaps(rule.operations.iter())),
+            ),
+            Risk::DependentStore => {
+                region_if(self.last_backup().as_ref().is_some_and(|it| it.stores.all_depend()))
+            }
+            Risk::UnrestrictedService => {
+                let services = self.entities_below(SERVICE_ARN_PREFIX.to_owned());
+                let open =
+                    services.filter(|it| it.home == self.region_id() && it.service_scope.is_none());
+                open.filter_map(|it| Some(it.arn.strip_prefix(SERVICE_ARN_PREFIX)?.to_owned()))
+                    .collect()
+            }
+            Risk::BreakGlassShares => region_if(
+                (self.break_glass().values())
+                    .any(|it| it.opening.is_none() && matches!(it.openers, Openers::Shares { .. })),
             ),
         };
         subjects.sort();

@@ -74,6 +74,10 @@ impl Bucket {
         format!("s3://{}/{}{name}", self.name, self.prefix)
     }
 
+    pub(crate) fn serving_region(&self) -> Option<String> {
+        self.endpoint.serving_region.borrow().clone()
+    }
+
     fn request<'a>(&self, method: Method, name: &str) -> Request<'a> {
         Request::new(method, format!("{}/{}{name}", self.root, self.prefix))
     }

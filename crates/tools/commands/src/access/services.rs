@@ -3,13 +3,13 @@
 use clap::{Args, Subcommand};
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::ScopeOfService;
-use keyward_model::{ErrorCode, PrincipalArn, SERVICE_ARN_PREFIX};
+use keyward_model::{ErrorCode, PrincipalArn, Risk, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
 use keyward_terminal::output::{check_secret_output, errln, print_list};
 use keyward_terminal::{Failure, row};
 
 use super::{Actions, Request};
-use crate::{access_keys, principals};
+use crate::{access_keys, principals, risks};
 
 /// The commands of `keyward service`.
 #[derive(Subcommand)]
@@ -91,22 +91,26 @@ fn parse_service(name: &str) -> Result<String, &'static str> {
 
 impl ServiceCommand {
     pub(super) async fn run(self, actions: &Actions) -> Result<(), Failure> {
-        let arn = match self {
+        let (arn, scope) = match self {
             Self::List => return list(actions).await,
-            Self::Register { arn, scope } => register(actions, &arn, &scope).await.map(|()| arn)?,
+            Self::Register { arn, scope } => {
+                register(actions, &arn, &scope).await?;
+                (arn, scope)
+            }
             Self::Restrict { scope, .. } if scope == Scope::default() => {
-                return Err(Failure::usage(
-                    "no limit is named, and the present ones would be lost",
-                )
-                .next("pass --operation, --context-name, both, or --unrestricted"));
+                return Err(risks::refusal(Risk::UnrestrictedService).about("no limit is named"));
             }
             Self::Restrict { arn, scope } => {
                 actions
                     .change(scope.request(&arn), "changed, on every node of this Region")
                     .await?;
-                arn
+                (arn, scope)
             }
         };
+        if scope.unrestricted {
+            let name = arn.trim_start_matches(SERVICE_ARN_PREFIX);
+            return risks::record(&actions.client, Risk::UnrestrictedService, name).await;
+        }
         // The command has succeeded, and must not fail for a warning.
         if let Ok(scopes) = scopes(actions).await {
             warn(&arn, scope_of(&scopes, &arn));

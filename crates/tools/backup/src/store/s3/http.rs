@@ -1,5 +1,6 @@
 //! Signs, sends and repeats the requests to an S3-compatible store. Follows no redirect.
 
+use std::cell::RefCell;
 use std::fmt;
 use std::fs::File;
 use std::io;
@@ -40,6 +41,8 @@ pub(super) struct Endpoint {
     credentials: Provider,
     timeout: Duration,
     client: Client,
+    /// The Region of Keyward's S3 server, if that has given the last successful response.
+    pub(super) serving_region: RefCell<Option<String>>,
 }
 
 /// The content of a request. The store checks it against the hash.
@@ -151,7 +154,7 @@ impl Endpoint {
         let client = Client::new(server, Limits { buffer_bytes: 512 << 10, ..Limits::USUAL });
         let (url, host, region) =
             (format!("{scheme}://{host}"), host.to_owned(), region.to_owned());
-        Self { url, host, region, credentials, timeout, client }
+        Self { url, host, region, credentials, timeout, client, serving_region: RefCell::default() }
     }
 
     /// Returns the body of the response, unless that goes to a file.
@@ -222,6 +225,8 @@ impl Endpoint {
             }
         };
         let status = reply.head.status;
+        let region = reply.head.headers.get(keyward_model::S3_REGION_HEADER);
+        let region = region.and_then(|it| Some(it.to_str().ok()?.to_owned()));
         let body = self
             .receive(
                 &mut reply,
@@ -234,6 +239,7 @@ impl Endpoint {
             reply.keep();
         }
         if status.is_success() {
+            self.serving_region.replace(region);
             return body;
         }
         let error = Error::Rejected(status, rejection(&body.unwrap_or_default(), &keys.secrets()));
