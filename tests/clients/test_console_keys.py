@@ -224,6 +224,15 @@ def test_replicas(dev, web):
     assert "30 days after its last replica" in web.press(page, "Schedule deletion", {"name": key}).text
 
 
+def test_disabling_a_key_reaches_its_replicas(regions, dev, web):
+    key = dev("key create --multi-region")["KeyId"]
+    dev("key replicate", key, OTHER_REGION)
+    wait_until(lambda: "Enabled" in regions.keyward("key", "show", key, region=OTHER_REGION))
+    page = web.press(web.get(f"/keys/{key}/details"), "Disable the key")
+    assert f"{OTHER_REGION}: disabled" in page.text and state(dev, key) == "Disabled"
+    assert "Disabled" in regions.keyward("key", "show", key, region=OTHER_REGION)
+
+
 def test_an_operator_sees_keys_and_changes_none(regions, dev, alias, key):
     with Console(regions.binary, as_operator(dev.env)) as console:
         web = console.client

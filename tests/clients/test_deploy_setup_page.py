@@ -99,7 +99,10 @@ class Site:
         ]:
             run("nsenter", "--target", machine.init, "--net", "ip", *command.split())
         (machine.root / "etc/hosts").write_text(HOSTS)
-        if name != FRONT:
+        if name == FRONT:
+            # The machines share this host's disk, but a store must not be on a node's.
+            machine.run("mount -t tmpfs -o mode=755 store /var/backups")
+        else:
             machine.run("systemctl disable --now haproxy prometheus")
         if name == OPERATOR:
             machine.run("ssh-keygen -q -t ed25519 -N '' -f .ssh/id_ed25519; cp /mnt/keyward_*.deb .")

@@ -97,7 +97,7 @@ impl BreakGlassCommand {
                 ..
             } => {
                 if !sealer_sees_shares {
-                    risks::refuse_if_new(&actions.client, Risk::BreakGlassShares).await?;
+                    risks::refuse_if_new(&connect.operator()?, Risk::BreakGlassShares).await?;
                 }
                 let digest = prepare_shares(&out, shares, threshold)?;
                 let request = Request::new(calls::SealBreakGlass)
@@ -115,7 +115,7 @@ impl BreakGlassCommand {
                     out.display()
                 );
                 if sealer_sees_shares {
-                    risks::record(&actions.client, Risk::BreakGlassShares, "").await?;
+                    risks::record(&connect.operator()?, Risk::BreakGlassShares, "").await?;
                 }
                 print_done(actions.format, &done);
                 Ok(())

@@ -40,7 +40,7 @@ use signatures::SignatureCommand;
 pub use aliases::{AliasCommand, alias};
 pub use grants::GrantCommand;
 pub use policy::{print_policy, read_policy};
-pub use replicas::RegionsArgs;
+pub use replicas::{Everywhere, RegionsArgs};
 pub use stores::KeyStoreCommand;
 
 /// Parses `NAME=VALUE`, for encryption contexts and tags.
@@ -355,7 +355,7 @@ pub async fn key(
             replicas::enable(connect, client, key_id, all_regions).await?;
         }
         KeyCommand::Disable { key_id, regions } => {
-            replicas::disable(connect, client, key_id, regions).await?;
+            Everywhere::Disable.run(connect, client, key_id, regions).await?;
         }
         KeyCommand::WaitFor { change } => {
             waiting(client.call(v1::WaitForChangeRequest { change })).await?;
@@ -497,7 +497,7 @@ pub async fn key(
             }
         }
         KeyCommand::CancelDeletion { key_id, regions } => {
-            replicas::cancel_deletion(connect, client, key_id, regions).await?;
+            Everywhere::CancelDeletion.run(connect, client, key_id, regions).await?;
         }
         KeyCommand::Deletion(DeletionCommand::Status { key_id }) => {
             let request = v1::GetKeyDeletionStatusRequest { key_id };

@@ -17,7 +17,7 @@
 
 pub mod access;
 pub mod access_keys;
-mod all_regions;
+pub mod all_regions;
 pub mod audit;
 pub mod authorities;
 pub mod bench;

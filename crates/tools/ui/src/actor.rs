@@ -49,6 +49,11 @@ impl Actor {
         self.credential.client()
     }
 
+    /// Returns the options with which the actor can call other Regions.
+    pub fn connect(&self) -> &keyward_terminal::ConnectArgs {
+        &self.credential.connect
+    }
+
     pub fn has_acted(&self) -> bool {
         self.has_acted.load(Ordering::Relaxed)
     }

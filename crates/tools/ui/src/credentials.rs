@@ -36,6 +36,7 @@ pub(crate) struct Profile {
 
 /// A credential, as its files were at one time.
 pub(crate) struct Credential {
+    pub connect: ConnectArgs,
     client: Result<Client, Problem>,
     /// When the certificate expires, in milliseconds since 1970.
     ends_ms: Option<i64>,
@@ -130,7 +131,7 @@ impl Credential {
         };
         let profile = Profile { arn: arn.flatten(), ..Profile::default() };
         let profile = Mutex::new((profile, Duration::ZERO));
-        (Self { client, ends_ms, modified, profile }, failure)
+        (Self { connect: connect.clone(), client, ends_ms, modified, profile }, failure)
     }
 
     fn expired(&self) -> Option<i64> {

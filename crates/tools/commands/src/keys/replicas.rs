@@ -16,6 +16,8 @@ use crate::all_regions::{RegionReport, print_reports, region_client, set_enabled
 use crate::waiting;
 
 const DISABLED: &str = "disabled: every node rejects it";
+const CANCELLED: &str = "cancelled: the key is disabled; `keyward key enable` enables it";
+const REPEAT: &str = "fix what the report names for these Regions, and run the same command again";
 const PENDING: &str = "pending deletion: every node rejects it";
 
 /// In which Regions a command changes a key that has replicas.
@@ -63,6 +65,22 @@ impl RegionsArgs {
     }
 }
 
+/// Returns a client for a key's Region, unless that is this one, which has no endpoints in its own response.
+fn other_client(
+    connect: &ConnectArgs,
+    replica: &v1::KeyReplica,
+) -> Result<Option<Client>, Failure> {
+    match replica.endpoints.is_empty() {
+        true => Ok(None),
+        false => region_client(&connect.config()?, replica).map(Some).map_err(Failure::new),
+    }
+}
+
+fn report_of(replica: &v1::KeyReplica, changed: Result<String, Failure>) -> RegionReport {
+    let (region, done) = (replica.region.clone(), changed.is_ok());
+    RegionReport { region, done, result: changed.unwrap_or_else(|why| why.message().to_owned()) }
+}
+
 impl KeyRegions {
     /// Makes a change in each Region at once, and prints what `change` returns for each.
     pub(super) async fn change(
@@ -73,20 +91,12 @@ impl KeyRegions {
     ) -> Result<(), Failure> {
         let report = async |replica: &v1::KeyReplica| {
             let changed = async {
-                // Only this Region itself has no endpoints in its own response.
-                if replica.endpoints.is_empty() {
-                    return change(client, replica).await;
-                }
-                let other = region_client(&connect.config()?, replica).map_err(Failure::new)?;
-                change(&other, replica).await
+                change(other_client(connect, replica)?.as_ref().unwrap_or(client), replica).await
             };
-            let changed = changed.await.map_err(|failure| failure.message().to_owned());
-            let (region, done) = (replica.region.clone(), changed.is_ok());
-            RegionReport { region, done, result: changed.unwrap_or_else(|why| why) }
+            report_of(replica, changed.await)
         };
         let reports = futures_util::future::join_all(self.0.iter().map(report)).await;
-        let next = "fix what the report names for these Regions, and run the same command again";
-        print_reports(connect.output, &reports, next)
+        print_reports(connect.output, &reports, REPEAT)
     }
 
     /// Returns a policy of the key, as it must read in one of its Regions.
@@ -157,78 +167,94 @@ pub(super) async fn enable(
     regions.change(connect, client, enable).await
 }
 
-/// Makes a change that loses nothing, by default in all Regions of a key. If those are unknown, it still makes it here.
-async fn change_everywhere(
-    (connect, client): (&ConnectArgs, &Client),
-    (key_id, which): (String, RegionsArgs),
-    here: impl AsyncFnOnce(String) -> Result<&'static str, Failure>,
-    in_each: impl AsyncFn(&Client, &v1::KeyReplica) -> Result<String, Failure>,
-) -> Result<(), Failure> {
-    let unknown = match which.regions(client, &key_id).await {
-        Ok(Some(regions)) => return regions.change(connect, client, in_each).await,
-        Ok(None) => None,
-        Err(failure) if which.all_regions => return Err(failure),
-        Err(failure) => Some(failure),
-    };
-    let done = here(key_id).await?;
-    if let Some(failure) = unknown {
-        let why = failure.message();
-        return Err(Failure::new(format!(
-            "this Region has made the change, but the key's other Regions are unknown: {why}"
-        ))
-        .next("run the command with --this-region in each other Region of the key"));
+/// A change that harms no Region, and so reaches all Regions of a key unless the caller says otherwise.
+#[derive(Clone, Copy)]
+pub enum Everywhere {
+    Disable,
+    CancelDeletion,
+}
+
+impl Everywhere {
+    /// Makes the change in each of these Regions at once.
+    pub async fn in_regions(
+        self,
+        connect: &ConnectArgs,
+        client: &Client,
+        regions: &[v1::KeyReplica],
+    ) -> Vec<RegionReport> {
+        let mut changes = Vec::new();
+        for replica in regions {
+            changes.push(async move {
+                report_of(replica, self.in_region(connect, client, replica).await)
+            });
+        }
+        futures_util::future::join_all(changes).await
     }
-    print_done(connect.output, done);
-    Ok(())
-}
 
-pub(super) async fn disable(
-    connect: &ConnectArgs,
-    client: &Client,
-    key_id: String,
-    which: RegionsArgs,
-) -> Result<(), Failure> {
-    let here = async |key_id| {
-        waiting(client.call(v1::DisableKeyRequest { key_id })).await?;
-        Ok(if which.this_region {
-            "disabled: every node of this Region rejects it"
-        } else {
-            DISABLED
-        })
-    };
-    let in_each = async |client: &Client, replica: &v1::KeyReplica| match set_enabled(
-        client,
-        &replica.arn,
-        false,
-    )
-    .await
-    {
-        Ok(()) => Ok(DISABLED.to_owned()),
-        Err(_) if awaits_deletion(client, replica).await.unwrap_or(false) => Ok(PENDING.to_owned()),
-        Err(why) => Err(Failure::new(why)),
-    };
-    change_everywhere((connect, client), (key_id, which), here, in_each).await
-}
-
-pub(super) async fn cancel_deletion(
-    connect: &ConnectArgs,
-    client: &Client,
-    key_id: String,
-    which: RegionsArgs,
-) -> Result<(), Failure> {
-    let cancel = async |client: &Client, key_id| {
-        waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;
-        Ok("cancelled: the key is disabled; `keyward key enable` enables it")
-    };
-    let in_each =
-        async |client: &Client, replica: &v1::KeyReplica| match awaits_deletion(client, replica)
-            .await?
-        {
-            true => cancel(client, id_of(replica)).await.map(str::to_owned),
-            false => Ok("no deletion is scheduled".to_owned()),
+    async fn in_region(
+        self,
+        connect: &ConnectArgs,
+        own: &Client,
+        replica: &v1::KeyReplica,
+    ) -> Result<String, Failure> {
+        let other = other_client(connect, replica)?;
+        let client = other.as_ref().unwrap_or(own);
+        let done = match self {
+            Self::Disable => match set_enabled(client, &replica.arn, false).await {
+                Ok(()) => DISABLED,
+                Err(_) if awaits_deletion(client, replica).await.unwrap_or(false) => PENDING,
+                Err(why) => return Err(Failure::new(why)),
+            },
+            Self::CancelDeletion if awaits_deletion(client, replica).await? => {
+                client.call(v1::CancelKeyDeletionRequest { key_id: id_of(replica) }).await?;
+                CANCELLED
+            }
+            Self::CancelDeletion => "no deletion is scheduled",
         };
-    let here = async |key_id| cancel(client, key_id).await;
-    change_everywhere((connect, client), (key_id, which), here, in_each).await
+        Ok(done.to_owned())
+    }
+
+    /// Runs the command. If the key's Regions are unknown, it changes this one, and fails.
+    pub(super) async fn run(
+        self,
+        connect: &ConnectArgs,
+        client: &Client,
+        key_id: String,
+        which: RegionsArgs,
+    ) -> Result<(), Failure> {
+        let unknown = match which.regions(client, &key_id).await {
+            Ok(Some(KeyRegions(regions))) => {
+                let reports = self.in_regions(connect, client, &regions).await;
+                return print_reports(connect.output, &reports, REPEAT);
+            }
+            Ok(None) => None,
+            Err(failure) if which.all_regions => return Err(failure),
+            Err(failure) => Some(failure),
+        };
+        let done = match self {
+            Self::Disable => {
+                waiting(client.call(v1::DisableKeyRequest { key_id })).await?;
+                if which.this_region {
+                    "disabled: every node of this Region rejects it"
+                } else {
+                    DISABLED
+                }
+            }
+            Self::CancelDeletion => {
+                waiting(client.call(v1::CancelKeyDeletionRequest { key_id })).await?;
+                CANCELLED
+            }
+        };
+        if let Some(failure) = unknown {
+            let why = failure.message();
+            return Err(Failure::new(format!(
+                "this Region has made the change, but the key's other Regions are unknown: {why}"
+            ))
+            .next("run the command with --this-region in each other Region of the key"));
+        }
+        print_done(connect.output, done);
+        Ok(())
+    }
 }
 
 /// Returns whether the key's deletion is scheduled in a Region. Cancelling that leaves it disabled.

@@ -128,7 +128,7 @@ async fn of_backups(grpc: &Grpc<'_>) {
         bytes = 1_u64,
         has_recovery_key = true
     ));
-    call!(grpc, CheckStoreRequest, file_system = location, region = location);
+    call!(grpc, CheckStoreRequest, file_system = location.to_owned(), region = location.to_owned());
     call!(grpc, RecordRetentionRequest, store = location, oldest_ms = now);
     let position = node.state().journal().head();
     let position = v1::JournalPosition { number: position.number, mark: position.mark };

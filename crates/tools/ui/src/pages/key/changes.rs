@@ -2,11 +2,13 @@
 
 use std::ops::RangeInclusive;
 
+use http::StatusCode;
+use keyward_commands::keys::Everywhere;
 use keyward_model::limits::ROTATION_PERIOD_DAYS_DEFAULT;
 use keyward_proto::v1;
 use maud::{Html, html};
 
-use super::{Key, Tab, last_use};
+use super::{Key, Tab, details, last_use};
 use crate::actor::{Actor, May};
 use crate::html::{Shell, input, verbatim};
 use crate::problem::Problem;
@@ -122,9 +124,36 @@ impl Change {
         visit.form(&key.link().then(self.names().path), content)
     }
 
-    /// Makes the change, and returns the message for the user.
+    /// Makes the change in the same Regions as its command, and returns the message for the user.
     async fn make(self, visit: &Visit, key: &Key) -> Result<String, Problem> {
         let user = key.user_for(visit, self.names().action)?;
+        let everywhere = match self {
+            Self::Disable if key.id.starts_with("mrk-") => Everywhere::Disable,
+            Self::CancelDeletion if key.id.starts_with("mrk-") => Everywhere::CancelDeletion,
+            _ => return self.make_here(visit, key, user).await,
+        };
+        let incomplete = |why: String| {
+            Problem::new(StatusCode::BAD_GATEWAY, "Some Regions may lack the change", why)
+                .next("Make the change in those Regions too.")
+        };
+        let regions = match details::replication(visit, key).await {
+            Ok(status) if status.regions.len() > 1 => status.regions,
+            Ok(_) => return self.make_here(visit, key, user).await,
+            Err(problem) => {
+                let (done, why) = (self.make_here(visit, key, user).await?, problem.message());
+                return Err(incomplete(format!("{done} Its other Regions are unknown: {why}")));
+            }
+        };
+        let reports = everywhere.in_regions(user.connect(), user.client()?, &regions).await;
+        let lines =
+            Vec::from_iter(reports.iter().map(|it| format!("{}: {}.", it.region, it.result)));
+        match reports.iter().all(|it| it.done) {
+            true => Ok(lines.join(" ")),
+            false => Err(incomplete(lines.join(" "))),
+        }
+    }
+
+    async fn make_here(self, visit: &Visit, key: &Key, user: &Actor) -> Result<String, Problem> {
         let key_id = key.reference.clone();
         let name = visit.field("name");
         Ok(match self {
@@ -323,7 +352,11 @@ fn confirmation(visit: &Visit, key: &Key, change: Change, label: &str) -> Html {
             h2 { (label) " " (verbatim(key.name())) "?" }
             @if change == Change::Disable {
                 p {
-                    "Every use of the key in this Region fails until you enable it again."
+                    @if key.id.starts_with("mrk-") {
+                        "Every use of the key fails in all its Regions, until you enable it again in each."
+                    } @else {
+                        "Every use of the key in this Region fails until you enable it again."
+                    }
                     }
                 @if key.row.last_used.is_some() { p { "Last use: " (last_use(visit, &key.row)) } }
             } @else {
