@@ -529,6 +529,17 @@ groups:
       description: '`keyward hsm list` names the keys. Restore a missing key from a backup of the HSM. Keyward never
         destroys an orphan, because data may need it.'
       manual: operate/key-stores.md
+- name: keyward-risks
+  rules:
+  - alert: KeywardRiskNotAccepted
+    expr: max by (kms_region) (keyward_risks_unaccepted) > 0
+    for: 1h
+    labels:
+      severity: warning
+    annotations:
+      summary: '{{ $labels.kms_region }} has a risk that no operator has accepted'
+      description: '`keyward risk list` says how to end it. To live with it, run `keyward risk accept`.'
+      manual: govern/risks.md
 - name: keyward-upgrade
   rules:
   - alert: KeywardUpgradeNotFinalized
