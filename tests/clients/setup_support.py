@@ -104,7 +104,7 @@ class Fleet:
         files = self.directory / "front/var/lib/keyward-backup"
         names = {"CA": "ca.pem", "CERT": "backup.pem", "KEY": "backup.key"}
         variables |= {f"KEYWARD_{name}": str(files / file) for name, file in names.items()}
-        self.spawn("job", "backup", "run", "--follow", **variables)
+        self.spawn("job", "backup", "run", "--follow", "--keys-may-be-lost", **variables)
 
     def stop(self, *names: str) -> None:
         for name in names:

@@ -350,7 +350,7 @@ def test_a_claim_needs_the_secret_and_the_key_and_ends_with_a_revocation(site):
     assert not contents(site.directory / "none")
 
     backup = site.claim("backup", "backup")
-    site.succeeds("backup run --to store", backup)
+    site.succeeds("backup run --to store --keys-may-be-lost", backup)
     assert "AccessDenied" in site.fails("cluster invite", backup)
     site.succeeds(f"principal disable {BACKUP}")
     assert "no valid certificate for this key" in site.fails(site.claim_line("backup", "none"), {})

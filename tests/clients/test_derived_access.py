@@ -298,7 +298,7 @@ class TestBreakGlass:
         assert "user/missing" in operator.fails(f"{seal} {one} --keeper user/missing", status=None)
         operator.fails(f"{seal} {one} --shares 2 --out both", status=USAGE)
 
-    def test_shares_of_earlier_releases_open_it_with_a_warning(self, operator, account, regions):
+    def test_shares_of_earlier_releases_open_it_and_are_a_risk(self, operator, account, regions):
         secret = bytes(range(32))
         digest = hashlib.sha256(secret.hex().encode())
         for number in [1, 2]:
@@ -314,7 +314,7 @@ class TestBreakGlass:
                 Action="SealBreakGlass", Parameters={"SecretSha256": digest.hexdigest(), "Account": account.split()[1]}
             )
         )
-        assert "--keeper" in operator.run("break-glass status").stderr
+        assert "break-glass-shares" in column(operator("risk list")["Risks"], "Name")
         (regions.data / "old-3").write_text(text.replace("v1-", "v1-00"))
         assert "damaged" in operator.fails("break-glass open old-1 old-3 --reason test", status=FAILED)
         assert operator("break-glass open old-1 old-2 --reason test")["SessionToken"]

@@ -202,7 +202,7 @@ def test_locked_nodes_can_only_pass_on_shares(site):
     wait_until(lambda: first.run("principal list --timeout 1").returncode == 0)
     assert first.decrypts()
 
-    first(f"root rotate 2 {roots[2][0]} file --path {nodes[2].directory}/second.key")
+    first(f"root rotate 2 {roots[2][0]} file --root-in-file --path {nodes[2].directory}/second.key")
     wait_until(lambda: not clear_keys(nodes[2].directory))
 
 

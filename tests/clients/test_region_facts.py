@@ -43,7 +43,7 @@ def test_an_operator_and_a_job_reach_the_region_after_all_machines_were_replaced
 
     def both_work():
         wait_until(lambda: call(region, first, "cluster", "status", "--check").returncode == 0)
-        job = ["backup", "run", "--to", region.directory / "store"]
+        job = ["backup", "run", "--keys-may-be-lost", "--to", region.directory / "store"]
         wait_until(lambda: call(region, first, *job, caller="job").returncode == 0)
 
     both_work()

@@ -61,7 +61,7 @@ def test_a_revocation_overtakes_the_replicas_before_it(binary, tmp_path):
             key = kms.create_key(MultiRegion=True)["KeyMetadata"]["KeyId"]
             if number < 40:
                 kms.replicate_key(KeyId=key, ReplicaRegion=OTHER_REGION)
-        site(f"principal disable {app.arn}")
+        site(f"principal disable {app.arn} --no-wait")
         site.regions.fault("slow", REGION, OTHER_REGION, "--ms=300")
         other.thaw()
         wait_until(lambda: len(other("key list")["Keys"]) == 40)
