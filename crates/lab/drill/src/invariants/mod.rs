@@ -115,7 +115,7 @@ fn key_states(history: &DrillHistory, names: &ResourceNames) -> KeyStates {
         keys.map(|key| (key, History::new(ObservedKeyState::Enabled))).collect();
     for step in &history.steps {
         let outcome = outcome_of(step);
-        for (key, action) in key_actions(step, &history.sources, names) {
+        for (key, action) in key_actions(step, history, names) {
             let state = match action {
                 KeyAction::Enable => ObservedKeyState::Enabled,
                 KeyAction::Disable | KeyAction::Cancel => ObservedKeyState::Disabled,
@@ -156,18 +156,23 @@ fn allow_earlier_states(states: &mut KeyStates, region: &str, at_us: u64) {
 /// Returns the actions of a step on keys, by key and Region.
 fn key_actions(
     step: &StepRecord,
-    sources: &[CallSource],
+    history: &DrillHistory,
     names: &ResourceNames,
 ) -> Vec<(NameInRegion, KeyAction)> {
     let keys: BTreeSet<NameInRegion> =
-        sources.iter().map(|s| (s.key.clone(), s.region.clone())).collect();
+        history.sources.iter().map(|s| (s.key.clone(), s.region.clone())).collect();
     let is_in_region = |region: &String| *region == step.region;
     match effect_of(step) {
         Effect::Key { id, action, all_regions } => {
             let Some(name) = names.keys.get(&id) else { return Vec::new() };
             let is_affected =
                 |(key, region): &NameInRegion| key == name && (all_regions || is_in_region(region));
-            keys.into_iter().filter(is_affected).map(|key| (key, action)).collect()
+            let mut affected = Vec::from_iter(keys.into_iter().filter(is_affected));
+            // Among several Regions, the command skips those in which no deletion is scheduled.
+            if action == KeyAction::Cancel && affected.len() > 1 {
+                affected.retain(|(_, region)| is_scheduled(history, (&id, region), step.began_us));
+            }
+            affected.into_iter().map(|key| (key, action)).collect()
         }
         Effect::ClockAdvance => {
             let in_region = keys.into_iter().filter(|(_, region)| is_in_region(region));
@@ -175,6 +180,20 @@ fn key_actions(
         }
         _ => Vec::new(),
     }
+}
+
+/// Returns whether the steps before a time have left a key's deletion scheduled in a Region.
+fn is_scheduled(history: &DrillHistory, (key, region): (&str, &str), at_us: u64) -> bool {
+    let earlier = history.steps.iter().filter(|it| it.began_us < at_us && it.error_name.is_none());
+    let last = earlier.rev().find_map(|step| match effect_of(step) {
+        Effect::Key {
+            id,
+            action: action @ (KeyAction::Schedule | KeyAction::Cancel),
+            all_regions,
+        } if id == key && (all_regions || step.region == region) => Some(action),
+        _ => None,
+    });
+    last == Some(KeyAction::Schedule)
 }
 
 /// No call acts on a key state that had changed before the call began.
@@ -297,7 +316,7 @@ fn check_linearizability(history: &DrillHistory, names: &ResourceNames) -> Optio
         if let Effect::Recovery { region: Some(region) } = effect_of(step) {
             recovered.insert(region);
         }
-        for (key, action) in key_actions(step, &history.sources, names) {
+        for (key, action) in key_actions(step, history, names) {
             let outcome = outcome_of(step);
             let response = match step.error_name.as_deref() {
                 // An operation with an unknown outcome counts as successful.
