@@ -62,7 +62,7 @@ def lost(site):
         rotated, disabled, tagged = (new_key(admin) for _ in range(3))
         ciphertexts = [encrypt(admin, rotated)]
         operator(f"access-key create {admin.arn}")
-        operator("backup run --to store")
+        operator("backup run --to store --keys-may-be-lost")
         operator("backup fetch --from store --snapshot backup.snapshot")
 
         operator("cluster rotate-domain-key")
@@ -82,7 +82,7 @@ def lost(site):
         for name in ["KeywardKeyAdministrator", "KeywardKeyUser"]:
             operator(f"policy detach {name} user/deleted")
         operator("user delete deleted")
-        operator("backup run --to store")
+        operator("backup run --to store --keys-may-be-lost")
         operator("backup fetch --from store --snapshot later.snapshot")
     return types.SimpleNamespace(**locals(), new_keys=sorted([created, shared, private]))
 
@@ -245,7 +245,7 @@ def test_a_source_is_merged_afterwards_and_nothing_of_either_is_lost(site, lost)
         admin(f"key rotate {lost.rotated}")
         ciphertexts = [*lost.ciphertexts, encrypt(admin, lost.rotated)]
         shutil.copytree(site.data / "store", site.data / "continued")
-        operator("backup run --to continued")
+        operator("backup run --to continued --keys-may-be-lost")
         ciphertexts.append(encrypt(admin, new_key(admin)))
     paths = {
         "/var/backups/keyward/eu-west-1": "continued",
