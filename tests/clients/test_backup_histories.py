@@ -297,6 +297,7 @@ def region(binary, tmp_path):
         region.app, region.admin = (Person(region, files).person(name) for name in ["app", "operator"])
         region.job = Job(region, tmp_path)
         region.job.env["KEYWARD_ENDPOINTS"] = ",".join(node.address for node in region.nodes)
+        region.job.env["KEYWARD_BACKUP_KEYS_MAY_BE_LOST"] = "true"
         yield region
 
 
