@@ -59,7 +59,7 @@ def test_files_in_another_region(exchange, related_keys, sdk):
     exchange(primary, lambda *files: sdk("multi-region", replica, *files))
 
 
-@pytest.mark.parametrize("suite, flags", [("0x0478", []), ("0x0578", ["--signed"])])
+@pytest.mark.parametrize("suite, flags", [("0x0478", ["--unsigned"]), ("0x0578", [])])
 def test_files_over_grpc(exchange, dev_env, key, tmp_path, suite, flags):
     def cross(source, target):
         content = tmp_path / "content"
