@@ -43,8 +43,8 @@ async fn files_of_any_size_decrypt_and_damaged_files_are_rejected() {
         fs::write(&input, &content).expect("written");
         let mut arguments =
             vec!["file", "encrypt", "--key-id", &key, &input, "--context", "a=b", "--force"];
-        if signed {
-            arguments.push("--signed");
+        if !signed {
+            arguments.push("--unsigned");
         }
         region.run_ok(&arguments);
         region.run_ok(&["file", "decrypt", &sealed, "-o", &opened, "--force", "--context", "a=b"]);

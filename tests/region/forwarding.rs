@@ -81,7 +81,7 @@ async fn one_access_key_and_one_url_work_for_all_regions() {
     })
     .await;
     output(&decrypt(&second_url, third).await);
-    regions.run_ok(second, &["access-key", "disable", &id]);
+    regions.run_ok(second, &["access-key", "disable", &id, "--no-wait"]);
     assert!(decrypt(&second_url, second).await.contains(UNRECOGNIZED));
     wait_until("the third Region rejects the access key", PATIENCE, async || {
         decrypt(&third_url, third).await.contains(UNRECOGNIZED)
