@@ -23,7 +23,7 @@ def test_the_store_restores(old, runs):
         for run in range(runs):
             later.append(node("key", "encrypt", node("key", "create")["KeyId"], "files/message")["CiphertextBlob"])
             if run == runs - 1:
-                node.approved("principal", "disable", user("dismissed"))
+                node.approved("principal", "disable", user("dismissed"), "--no-wait")
             assert node("backup", "run", "--to", BACKUPS, caller=f"{REGION}/backup")["Problems"] == []
         node.stop()
 
