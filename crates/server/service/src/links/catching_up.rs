@@ -43,7 +43,7 @@ impl<E: NodeEnv> RegionLinks<E> {
         deadline: Duration,
     ) -> bool {
         let others = Vec::from_iter(regions_of(state, key));
-        if others.is_empty() || state.is_rehearsal() {
+        if others.is_empty() || state.is_rehearsal() || on(Bug::LostTooEarly) {
             return false;
         }
         let began = self.host.boot_now();
