@@ -296,7 +296,10 @@ def test_setting_and_removing_need_a_second_person_and_are_recorded(site, forger
     second, fingerprint = forger.person("colleague"), forger("recovery-key create guarded.key")["Fingerprint"]
     assert "belongs offline" in forger.fails("recovery-key set guarded.key", status=FAILED)
     forger("approval require --allow-gaps DisableKey")
-    for command, event in [("set guarded.key.pub", "SetRecoveryKey"), ("remove --keys-may-be-lost", "RemoveRecoveryKey")]:
+    for command, event in [
+        ("set guarded.key.pub", "SetRecoveryKey"),
+        ("remove --keys-may-be-lost", "RemoveRecoveryKey"),
+    ]:
         before = forger("recovery-key show")
         approval = forger.asks(f"recovery-key {command}")
         assert forger("recovery-key show") == before
