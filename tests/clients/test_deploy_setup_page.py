@@ -449,8 +449,8 @@ def test_a_restore_stops_at_a_failed_step_and_can_be_pasted_again(site, decrypts
 
 def test_a_lost_front_is_replaced(site, aws, tmp_path):
     site.front("systemctl stop keyward-backup-follow")
-    run("tar", "-cf", tmp_path / "kept.tar", "-C", site.machines[FRONT].root, "var/backups/keyward")
+    run("tar", "-cf", tmp_path / "kept.tar", "-C", f"/proc/{site.machines[FRONT].init}/root", "var/backups/keyward")
     site.replace(FRONT)
-    run("tar", "-xf", tmp_path / "kept.tar", "-C", site.machines[FRONT].root)
+    run("tar", "-xf", tmp_path / "kept.tar", "-C", f"/proc/{site.machines[FRONT].init}/root")
     site.repair("The front is lost")
     assert encrypt_with_new_key(aws, tmp_path / "blob")()
