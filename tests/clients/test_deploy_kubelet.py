@@ -92,7 +92,9 @@ def operator(binary, cluster, tmp_path, monkeypatch):
 
 def test_the_rendered_chart_is_applied_again_and_gets_a_new_image_under_load(operator):
     def apply(tag=""):
-        values = f"{VALUES},bootstrap.existingSecret=prepared,backup.keySecret=prepared,image.tag={tag}"
+        values = (
+            f"{VALUES},keysMayBeLost=true,bootstrap.existingSecret=prepared,backup.keySecret=prepared,image.tag={tag}"
+        )
         rendered = f"helm template keyward {CHART} --skip-tests --set {values} --set-file recoveryKey=recovery.key.pub"
         operator.shell(f"{rendered} | kubectl apply --filename -; kubectl rollout status statefulset/keyward")
         pods = {operator.namespace.pod(name)["metadata"]["uid"] for name in NODES}
