@@ -48,7 +48,7 @@ def exchange(regions, dev_env, plain_file, tmp_path):
 
 
 @pytest.mark.parametrize("sdk", [python, javascript])
-@pytest.mark.parametrize("flags", [[], ["--signed"]], ids=["unsigned", "signed"])
+@pytest.mark.parametrize("flags", [["--unsigned"], []], ids=["unsigned", "signed"])
 def test_files(exchange, key, sdk, flags):
     exchange(key, lambda *files: sdk("single-region", key, *files), *flags)
 

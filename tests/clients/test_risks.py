@@ -189,3 +189,13 @@ def test_the_two_person_rule_without_names_guards_every_group(site):
     machine("approval require")
     assert machine("approval list")["Rule"]["Operations"] == ["Access", "Destruction", "Resealing", "Restore"]
     assert "partial-approval" not in risks(machine)
+
+
+def test_a_job_accepts_no_risk_if_accepting_needs_a_second_person(site):
+    machine = found(site)
+    before_dependent_store(site, machine)
+    machine(f"principal create arn:aws:iam::{ACCOUNT}:user/job --kind backup --out job")
+    before_partial_approval(site, machine)
+    machine("approval require Destruction Access Resealing Restore AcceptRisk")
+    machine("backup run --to store --keys-may-be-lost --cert job.pem --key job.key")
+    assert risks(machine)["dependent-store"]["Fault"]

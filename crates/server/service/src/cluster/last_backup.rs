@@ -119,8 +119,11 @@ impl<E: NodeEnv> Cluster<E> {
         };
         self.host.change(call.deadline, Command::RecordBackup(Box::new(record))).await?;
         let risk = RiskId { risk: Risk::DependentStore, subject: String::new() };
-        if keys_may_be_lost && is_dependent == Some(true) && call.state.acceptance(&risk).is_none()
-        {
+        // A job must not get around a two-person rule that guards acceptances.
+        let is_guarded = (call.state.approval_rule().as_ref())
+            .is_some_and(|rule| rule.operations.contains("AcceptRisk"));
+        let accepts = keys_may_be_lost && is_dependent == Some(true) && !is_guarded;
+        if accepts && call.state.acceptance(&risk).is_none() {
             self.record_acceptance(risk, &call.caller.principal, call.deadline).await?;
         }
         Ok(stored)
