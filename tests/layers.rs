@@ -240,6 +240,7 @@ const NODE_MODULES: &[&[&str]] = &[
     &["unlock"],
     &["setup", "unwritable", "watch"],
     &["recovery_key"],
+    &["founder"],
     &["bootstrap"],
     &["server"],
     &["lib"],

@@ -318,16 +318,17 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     recover(region)
     survivor.start()
     survivor.wait_ready()
-    assert "the Region lacks keys or revocations" in str(job("run", "--keep-snapshots=1")["Warnings"])
+    assert "the Region lacks keys or revocations" in job.fails("run", "--keep-snapshots=1")
     for check in ["backup status", "region history --check", "diagnose"]:
         result = region.admin.run(check, status=1)
         assert "lacks keys or revocations" in result.stdout + result.stderr
     (end,) = (snapshot["Name"] for snapshot in job("list")["Snapshots"] if snapshot["Kept"])
-    assert end in job.call("backup", "verify").stderr
+    assert end in job.fails("verify")
     assert job("rehearse", "--config", survivor.config)["HistoriesMerged"] == [end]
 
-    assert "still lacks keys or revocations" in region.admin.run(f"backup adopt {job.store}").stderr
-    job("run")
+    assert "pass --keys-may-be-lost" in region.admin.run(f"backup adopt {job.store}", status=1).stderr
+    region.admin.run(f"backup adopt {job.store} --keys-may-be-lost")
+    job.fails("run")
     region.admin.run("backup status", status=1)
 
     # The remedy of the manual.

@@ -225,14 +225,14 @@ class TestServices:
             ) == (source == destination)
         [listed] = [one for one in operator("service list")["Services"] if one["Name"] == name]
         assert (listed["Operations"], listed["ContextName"]) == ("Decrypt,ReEncrypt", "backup:vault")
-        assert name not in operator.run("service list").stderr
+        assert name not in operator.run("risk list").stdout
 
-    def test_an_unrestricted_service_works_with_a_warning_until_it_is_restricted(self, dev, operator, key):
+    def test_an_unrestricted_service_is_a_risk_until_it_is_restricted(self, dev, operator, key):
         service = dev.service()
         operator(f"service restrict {service.name} --unrestricted")
         forwarded = dev.user(allow("*")).through(service)
         assert forwarded.can("ListGrants", KeyId=key)
-        assert f"keyward service restrict {service.name}" in operator.run("service list").stderr
+        assert f"unrestricted-service {service.name}" in operator.run("risk list").stdout
         operator(f"service restrict {service.name} --context-name backup:vault")
         assert not forwarded.can("ListGrants", KeyId=key) and not forwarded.can_encrypt(key)
         assert forwarded.can_encrypt(key, EncryptionContext=VAULT)

@@ -417,7 +417,10 @@ def test_new_bundles_repair_the_link_of_a_region_restored_from_before_three_remo
     eu = restore(site, "restored")
     rejection = "not approved" if knows_former_cas else "connection"
     wait_until(lambda: rejection in (link(eu)["Failing"] or ""))
-    assert ("had replaced the CA" in give_bundle(eu, us)) == knows_former_cas
+    (site.data / "former").write_text(eu.run("region peer-bundle").stdout)
+    if knows_former_cas:
+        assert "pass --restored" in us.fails("region add former", status=None)
+    us("region add former" + " --restored" * knows_former_cas)
     assert not give_bundle(us, eu)
     wait_until(lambda: not link(eu)["Failing"])
     wait_until(lambda: eu("region status")["Admitted"])

@@ -218,7 +218,7 @@ def test_the_ports_certificate_outlasts_new_secrets_and_is_exposed_until_it_is_r
         assert not renewed["Exposed"] and renewed["Names"] == ["kmip.example", "127.0.0.1"]
         site.run("secrets replace --yes", status=None)
         wait_until(lambda: site.works("kmip certificate show") and site("kmip certificate show")["Exposed"])
-        wait_until(lambda: "KMIP port is exposed" in str(site.run("cluster status --check", status=None)))
+        wait_until(lambda: "exposed-kmip-certificate" in str(site.run("risk list", status=None)))
         assert "KmipCertificate" in [it["Kind"] for it in site("secrets status", status=None)["Exposed"]]
         regions.restart()
         assert client.connect().content(object_id) == b"content"

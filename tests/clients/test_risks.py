@@ -77,8 +77,14 @@ def before_dependent_store(site, machine):
 
 
 def before_unrestricted_service(site, machine):
-    machine("service register backup.example")
+    machine("service register backup.example --context-name backup:vault")
     return "service restrict backup.example"
+
+
+def before_any_context_service(site, machine):
+    machine("service register first.example --any-context")
+    machine("service restrict first.example --context-name first:id")
+    return "service register backup.example"
 
 
 def before_break_glass_shares(site, machine):
@@ -121,6 +127,55 @@ def test_a_founding_ends_with_the_backup_rule_unless_keys_may_be_lost(site):
 
     machine("backup rule lift --reason test --keys-may-be-lost")
     assert risks(machine)["no-backup-rule"]["AcceptedBy"] == OPERATOR
+
+
+def test_a_founding_alone_registers_the_prepared_keys(site):
+    machine = site.machine()
+    machine("cluster prepare keys")
+    keys = "--operator-public-key keys/operator.pub --recovery-key keys/recovery.key.pub"
+    assert "must not be an operator" in machine.fails(f"cluster init {keys} --backup-public-key keys/operator.pub")
+    machine(f"cluster init --region {REGION} {keys} --backup-public-key keys/backup.pub")
+    assert not (machine.directory / "operator.key").exists()
+    (machine.directory / "keys/operator.key").rename(machine.directory / "operator.key")
+    machine.start()
+    machine("recovery-key pin keys/recovery.key")
+    with tempfile.TemporaryDirectory(dir="/dev/shm") as store:
+        assert machine(f"backup run --to {store} --cert backup.pem --key keys/backup.key")["RecoveryKey"]
+    assert machine("backup status")["RuleEnabled"]
+
+
+def test_a_snapshot_that_no_recovery_key_opens_is_a_failure_unless_that_is_accepted(site):
+    machine = found(site)
+    machine("snapshot save accepted")
+    set_recovery_key(machine)
+    machine("snapshot save whole")
+    machine.run("secrets replace --yes")
+    wait_until(lambda: "no-recovery-key" in risks(machine))
+    assert "no recovery key opens it" in machine.fails("snapshot save lost")
+    assert (machine.directory / "lost").exists()
+
+
+def test_a_distrusted_node_is_a_risk_until_its_secrets_are_replaced(site):
+    machine, second = found(site), site.machine()
+    set_recovery_key(machine)
+    machine(f"region add {bundle_of(found(site, OTHER_REGION), 'bundle')} --accounts {ACCOUNT}")
+    second("cluster join", stdin=machine("cluster invite")["Token"])
+    second.operator = machine.directory
+    second.start()
+    wait_until(lambda: [it["Role"] for it in machine("cluster status")["Nodes"]] != ["voter"])
+    exposed = {"outdated-recovery-key", "exposed-link-key"}
+    assert not exposed & set(risks(machine))
+
+    wait_until(lambda: machine.run("cluster remove 2").returncode == 0)
+    assert exposed <= {name for name, it in risks(machine).items() if it["Fault"]}
+    assert all(f"risk {name}" in machine.fails(CHECK) for name in exposed)
+    machine("cluster ca --out ca.pem")
+    machine("recovery-key create new.key")
+    machine("recovery-key set new.key.pub")
+    machine.restart()
+    assert exposed & set(risks(machine)) == {"exposed-link-key"}
+    machine.run("secrets replace --yes")
+    wait_until(lambda: "exposed-link-key" not in risks(machine))
 
 
 def test_an_acceptance_ends_with_its_risk(site):

@@ -71,9 +71,8 @@ def add(root):
 
 
 def warning(node):
-    result = node.run("root list")
-    assert result.returncode == 0, result.stderr
-    return result.stderr
+    result = node.run("root status")
+    return result.stderr if "only root" in result.stderr else ""
 
 
 def test_a_service_that_throttles_and_is_slow_is_a_healthy_root(binary, site, tmp_path):

@@ -109,8 +109,12 @@ def test_enabling_a_name_leaves_a_key_disabled_that_was_disabled_alone(site, tmp
 def test_a_name_is_rotated_after_a_theft_without_opening_for_a_moment(site, tmp_path):
     stolen = new_volume(site, site.server.address, tmp_path, "robbed")
     site("tang disable robbed")
+    site("tang disable robbed")
+    site("tang enable robbed")
+    assert stolen.opens()
+    site("tang disable robbed")
     for key in site("key search --tag tang-name=robbed")["Keys"]:
-        site(f"key untag {key['KeyId']} tang-blocked")
+        site(f"key disable {key['KeyId']}")
     current = Volume(tmp_path, f"http://{site.server.address}/robbed", site("tang rotate robbed")["Thumbprint"])
     site("tang enable robbed")
     assert current.opens() and not stolen.opens()

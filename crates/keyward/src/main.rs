@@ -25,7 +25,7 @@ use std::process::ExitCode;
 
 use clap::error::ErrorKind;
 use clap::{CommandFactory, Parser};
-use keyward_node::{Config, RunMode};
+use keyward_node::Config;
 use keyward_terminal::output::{self, Format};
 use keyward_terminal::{Exit, Failure, fields};
 
@@ -138,7 +138,7 @@ async fn run(mut cli: Cli) -> Result<(), Failure> {
                     .next("`keyward config check` shows the effective configuration")
             })?;
             keyward_terminal::start_log(&config.observe.log, config.observe.log_format);
-            keyward_node::run(config, RunMode::Serve, keyward_terminal::shutdown_signal()).await
+            keyward_node::run(config, keyward_terminal::shutdown_signal()).await
         }
         Command::Config(ConfigCommand::Check { file, overrides }) => {
             let config = Config::load(&file.config, &overrides).map_err(Failure::from_error)?;

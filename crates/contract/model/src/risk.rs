@@ -29,6 +29,14 @@ pub enum Risk {
     UnrestrictedService,
     /// Break-glass of an account opens with shares.
     BreakGlassShares,
+    /// A service has limits, but no name for the encryption context. Its subject is the service's name.
+    AnyContextService,
+    /// The Region has replaced its CA since the recovery key was set.
+    OutdatedRecoveryKey,
+    /// The Region has links, and has replaced its CA since it made its key for them.
+    ExposedLinkKey,
+    /// The Region has replaced its CA since it made the keys of the KMIP port.
+    ExposedKmipCertificate,
 }
 
 /// What people are told about a risk.
@@ -46,7 +54,7 @@ pub struct RiskTexts {
 
 impl Risk {
     /// All risks.
-    pub const ALL: [Self; 10] = [
+    pub const ALL: [Self; 14] = [
         Self::RootInFile,
         Self::NoRecoveryKey,
         Self::NoBackupRule,
@@ -57,6 +65,10 @@ impl Risk {
         Self::DependentStore,
         Self::UnrestrictedService,
         Self::BreakGlassShares,
+        Self::AnyContextService,
+        Self::OutdatedRecoveryKey,
+        Self::ExposedLinkKey,
+        Self::ExposedKmipCertificate,
     ];
 
     /// Returns its name, and what people are told about it.
@@ -114,7 +126,7 @@ impl Risk {
             Self::UnrestrictedService => RiskTexts {
                 name: "unrestricted-service",
                 danger: "a service without limits can do all that its callers may do in KMS, and create grants that outlive its session",
-                safe_way: "pass --operation, --context-name or both to `keyward service restrict`",
+                safe_way: "pass --context-name to `keyward service restrict`",
                 flag: Some("--unrestricted"),
             },
             Self::BreakGlassShares => RiskTexts {
@@ -122,6 +134,30 @@ impl Risk {
                 danger: "whoever seals break-glass with shares sees them all, and can keep a copy that opens it",
                 safe_way: "name keepers with `keyward break-glass seal --keeper`",
                 flag: Some("--sealer-sees-shares"),
+            },
+            Self::AnyContextService => RiskTexts {
+                name: "any-context-service",
+                danger: "a service without a context name can use its callers' keys on data that is not its own",
+                safe_way: "pass --context-name to `keyward service register` or `keyward service restrict`; that of S3 is aws:s3:arn",
+                flag: Some("--any-context"),
+            },
+            Self::OutdatedRecoveryKey => RiskTexts {
+                name: "outdated-recovery-key",
+                danger: "a node that was removed since the recovery key was set can forge a snapshot for that key",
+                safe_way: "create a new key with `keyward recovery-key create`, and set it with `keyward recovery-key set`",
+                flag: None,
+            },
+            Self::ExposedLinkKey => RiskTexts {
+                name: "exposed-link-key",
+                danger: "a removed node knows the Region's key for links, with which it may pose as this Region to linked ones",
+                safe_way: "run `keyward secrets replace`",
+                flag: None,
+            },
+            Self::ExposedKmipCertificate => RiskTexts {
+                name: "exposed-kmip-certificate",
+                danger: "somebody outside the Region may have the keys of the KMIP port, and can pose as it",
+                safe_way: "run `keyward kmip certificate replace`",
+                flag: None,
             },
         }
     }

@@ -2,6 +2,10 @@
 
 use crate::ids::NodeId;
 
+/// The tag of the keys that `keyward tang disable` has blocked, and that `keyward tang enable` enables. The Tang
+/// server's policy tests it, because a key without material cannot be disabled.
+pub const TANG_BLOCK_TAG: &str = "tang-blocked";
+
 /// The built-in policies that every Region version has.
 pub const FIRST_POLICIES: &[&str] = &[
     "KeywardKeyUser",

@@ -80,8 +80,10 @@ impl Start {
                 let accounts = vec![self.config.account.clone()];
                 let trust = self.config.trust_keys.clone();
                 let trust = trust.map(|keys| keyward_proto::v1::LinkTrust { accounts, keys });
-                retry::create(async || add_region(client, bundle.clone(), trust.clone()).await)
-                    .await?;
+                retry::create(async || {
+                    add_region(client, bundle.clone(), trust.clone(), false).await
+                })
+                .await?;
             }
         }
         // Each Region has created one access key, which must work in all of them.

@@ -74,6 +74,9 @@ First make sure that the store's volume is mounted. Otherwise the job fills the 
     Adopt {
         /// The path or URL, as `keyward backup status` shows it
         store: String,
+        /// Give up keys and revocations that the store has, and the Region lacks
+        #[arg(long)]
+        keys_may_be_lost: bool,
     },
     /// Decide whether new key material waits until it is in a backup (operators only)
     #[command(subcommand, after_help = "Example:\n  keyward backup rule enable")]
@@ -122,7 +125,9 @@ pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(),
         BackupCommand::Run(args) => Box::pin(run::run(connect, &args)).await,
         BackupCommand::Restore(args) => Box::pin(restore::restore(connect, *args)).await,
         BackupCommand::Status => rule::status(connect).await,
-        BackupCommand::Adopt { store } => rule::adopt(connect, &store).await,
+        BackupCommand::Adopt { store, keys_may_be_lost } => {
+            rule::adopt(connect, &store, keys_may_be_lost).await
+        }
         BackupCommand::Rule(command) => rule::set(connect, command).await,
         BackupCommand::List(store) => contents::list(connect, &store).await,
         BackupCommand::Verify(args) => verify::verify(connect, &args).await,

@@ -97,7 +97,7 @@ impl BreakGlassCommand {
                 ..
             } => {
                 if !sealer_sees_shares {
-                    risks::refuse_if_new(&connect.operator()?, Risk::BreakGlassShares).await?;
+                    risks::refuse_if_new(&connect.operator()?, Risk::BreakGlassShares, "").await?;
                 }
                 let digest = prepare_shares(&out, shares, threshold)?;
                 let request = Request::new(calls::SealBreakGlass)

@@ -35,7 +35,7 @@ pub enum ClusterCommand {
     /// Create a Region on this machine, with its authority, first operator and first node
     #[command(after_help = "Example:
   keyward cluster init --region eu-west-1 --address kms-1.example.com:7100 --root peers \\
-    --operator-public-key operator.pub --recovery-key recovery.key.pub")]
+    --operator-public-key operator.pub --backup-public-key backup.pub --recovery-key recovery.key.pub")]
     Init(InitArgs),
     /// Create the secret and the keys with which nodes found a Region
     #[command(after_help = "Example:\n  keyward cluster prepare region-files")]

@@ -8,7 +8,6 @@ use keyward_authority::fingerprint;
 use keyward_client::{Client, Retry};
 use keyward_commands::recovery_key::{RecoveryKeyCall, fetch, no_key, print_key};
 use keyward_node::recovery_key::{Created, PublicPart, create, read_public};
-use keyward_node::setup::file_rollback::FileRollback;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, errln, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields, pem};
@@ -75,7 +74,7 @@ pub async fn recovery_key(
             register(&client, &public).await?;
             print_key(format, fetch(&client).await?.as_ref());
             if public.pin.is_none() {
-                errln!("warning: {NOT_PINNED}");
+                errln!("{NOT_PINNED}");
             }
         }
         RecoveryKeyCommand::Call(command) => command.run(connect, format).await?,
@@ -94,8 +93,8 @@ pub async fn recovery_key(
     Ok(())
 }
 
-const NOT_PINNED: &str = "the key pins no authority yet, so a restore would need the Region's CA \
-     file too. Once the key is set, run `keyward recovery-key pin` on it, or on each share";
+const NOT_PINNED: &str = "Once the key is set, run `keyward recovery-key pin` on it, or on each share. Until then, \
+     a restore needs the Region's CA file too.";
 
 fn only_authority(file: &Path) -> Result<Vec<u8>, Failure> {
     let [authority] = <[_; 1]>::try_from(pem::authorities(file)?).map_err(|all| {
@@ -116,7 +115,7 @@ fn print_created(format: Format, created: &Created) {
         ],
     );
     if created.public.pin.is_none() {
-        errln!("warning: {NOT_PINNED}");
+        errln!("{NOT_PINNED}");
     }
     if format == Format::Table {
         errln!(
@@ -151,30 +150,4 @@ async fn pin_by_region(
     let pin = hex::FromHex::from_hex(&key.authority_sha256)
         .map_err(|e| Failure::new(format!("the Region names an invalid authority: {e}")))?;
     keyward_node::recovery_key::write_pin(files, pin, Some(&key.fingerprint), force).map(|()| pin)
-}
-
-/// Returns the recovery key for a Region that is being created with `authority` (DER). Creates the
-/// key in `file`, unless that exists: then it must be the public part of a key without a pin.
-pub fn for_new_region(
-    file: &Path,
-    authority: &[u8],
-    rollback: &mut FileRollback,
-) -> Result<PublicPart, Failure> {
-    // A misspelt name of a public part must not become that of a new secret.
-    if !file.exists() && file.extension().is_none_or(|it| it != "pub") {
-        let created = create(file, None, Some(authority))?;
-        rollback.created(file);
-        rollback.created(&created.public_file);
-        return Ok(created.public);
-    }
-    let public = read_public(file)?;
-    if public.pin.is_some() {
-        return Err(Failure::new(format!(
-            "{} pins the authority of another Region",
-            file.display()
-        ))
-        .next("name a file that does not exist, to create a recovery key for this Region"));
-    }
-    errln!("warning: {}: {NOT_PINNED}", file.display());
-    Ok(public)
 }

@@ -90,7 +90,7 @@ async fn add(
 ) -> Result<String, Failure> {
     let is_file = matches!(spec, RootSpec::File(_));
     if is_file && !root_in_file {
-        risks::refuse_if_new(client, Risk::RootInFile).await?;
+        risks::refuse_if_new(client, Risk::RootInFile, "").await?;
     }
     let keepers = match &mut spec {
         RootSpec::Shamir(root) => {

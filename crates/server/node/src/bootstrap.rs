@@ -4,10 +4,9 @@
 //! # Files
 //! * `inputs.rs` reads the files that the section `[bootstrap]` names.
 //! * `waiting.rs` runs while the node has no certificate. `invitation_file.rs` joins meanwhile.
-//! * `pads.rs` splits the node's root among the peers, and `founder.rs` creates the Region.
+//! * `pads.rs` splits the node's root among the peers.
 //! * `messages.rs` has the requests that the secret allows, and `responder.rs` answers them.
 
-mod founder;
 pub mod inputs;
 mod invitation_file;
 pub mod messages;
@@ -15,6 +14,7 @@ mod pads;
 mod responder;
 mod waiting;
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -23,11 +23,12 @@ use keyward_env::{BoxFuture, Env, RealEnv};
 use keyward_founding::Standing;
 use keyward_service::Kms;
 use keyward_terminal::Failure;
+use tokio::sync::oneshot;
 
-use self::founder::Draft;
-pub use self::inputs::public_key;
 use self::responder::{Responder, Role};
+use self::waiting::Waiting;
 use crate::config::Config;
+use crate::founder::{Draft, Founded};
 use crate::setup::record::{PrivateKey, Record, has_stores};
 use crate::setup::{entry, preflight};
 
@@ -38,8 +39,27 @@ const REJECTED_INTERVAL: Duration = Duration::from_secs(30);
 pub enum Start {
     /// The node has nothing left to do, unless its record says that it has not entered the Region.
     AsMember(Option<Box<Record>>),
-    /// The node is the founder, and must create the Region.
-    AsFounder(Box<Draft>),
+    /// The node must create the Region, and admit its peers. Until its record says that it is a member, the Region
+    /// is a draft, which a crash discards.
+    AsFounder(Box<Draft>, Arc<Waiting>),
+    /// The node must create the Region for a command, which gets the result.
+    Alone(Box<Draft>, oneshot::Sender<Founded>),
+}
+
+/// Removes what an interrupted founding has left. The root and the audit trail stay.
+fn discard_draft(config: &Config) -> Result<(), Failure> {
+    let data = &config.node.data;
+    let stores = ["log", "state"].map(|store| std::fs::remove_dir_all(data.join(store)));
+    let files = [crate::credentials::RENEWED, crate::node_key::CURRENT];
+    let files = files.map(|file| std::fs::remove_file(data.join(file)));
+    let mut errors = stores.into_iter().chain(files).filter_map(Result::err);
+    match errors.find(|error| error.kind() != ErrorKind::NotFound) {
+        None => Ok(()),
+        Some(error) => Err(Failure::new(format!(
+            "cannot remove an unfinished Region from {}: {error}",
+            data.display()
+        ))),
+    }
 }
 
 /// Checks the files of a node that has yet to get its certificate. Returns whether it is such a node.
@@ -48,7 +68,7 @@ pub fn check(config: &Config) -> Result<bool, Failure> {
         return Ok(false);
     };
     if inputs::secret(section.secret_file.as_deref())?.is_some() {
-        inputs::FirstKeys::read(section)?;
+        inputs::plan(section)?;
     }
     Ok(true)
 }
@@ -71,7 +91,7 @@ pub async fn wait(config: &Config, stop: &mut BoxFuture<'_, ()>) -> Result<Optio
                 }
             };
             if is_draft {
-                founder::discard_draft(config)?;
+                discard_draft(config)?;
             }
             tokio::select! {
                 start = waiting::wait(config, section, record) => start?,
@@ -96,14 +116,33 @@ pub async fn wait(config: &Config, stop: &mut BoxFuture<'_, ()>) -> Result<Optio
 
 impl Start {
     /// Creates the Region, or begins to enter it. Call it before the node serves connections.
-    pub async fn finish(
+    pub(crate) async fn finish(
         self,
         config: &Config,
         kms: &Arc<Kms<RealEnv>>,
         tls: &Terminator,
     ) -> Result<(), Failure> {
         let admissions = match self {
-            Self::AsFounder(draft) => draft.found(config, kms).await?,
+            Self::Alone(draft, command) => {
+                drop(command.send(draft.found(config, kms).await?));
+                Vec::new()
+            }
+            Self::AsFounder(draft, waiting) => {
+                let founded = draft.found(config, kms).await;
+                let again = "start the node again, and it tries once more";
+                let admissions = founded.map_err(|failure| failure.next(again))?.admissions;
+                let kept = admissions.clone();
+                let saved = waiting.with_peer(|peer| {
+                    peer.disk().forget_key();
+                    peer.become_member(kept)
+                });
+                saved.await.map_err(Failure::new)?;
+                tracing::info!(
+                    region = %config.node.region,
+                    "the Region is founded: `keyward cluster claim` fetches the operator's certificate"
+                );
+                admissions
+            }
             Self::AsMember(None) => Vec::new(),
             Self::AsMember(Some(mut record)) if record.entry.is_some() => {
                 if let Some(entry) = &mut record.entry

@@ -11,8 +11,8 @@
 //! * `server.rs` takes a node through its stages: locked, unlocked, serving. `observe.rs` serves its metrics, and
 //!   `health.rs` its health checks. `watch/` updates its gauges, and logs its faults.
 //!   `unwritable.rs` reports a disk that has stopped it.
-//! * With `bootstrap.rs`, a node creates a Region or joins one by itself. `setup.rs` has the steps that it
-//!   shares with the commands for that.
+//! * `founder.rs` creates a Region. With `bootstrap.rs`, a node does that or joins one by itself. `setup.rs` has the
+//!   steps that it shares with the commands for that.
 //! * `roots.rs` keeps the node's roots open, and `node_key.rs` has the TLS key that they seal.
 //!   `recovery_key.rs` has the files of the key that opens backups. `files.rs` reads and writes such files.
 //! * With `unlock.rs`, nodes unlock each other's roots. `splits_file.rs` stores the halves.
@@ -29,6 +29,7 @@ pub mod credentials;
 pub mod data_version;
 mod development;
 pub mod files;
+pub mod founder;
 #[cfg(test)]
 #[path = "../../../../tests/support/fuzz.rs"]
 mod fuzz;
@@ -69,4 +70,4 @@ pub use keyward_service::{
 pub use observe::start_metrics;
 pub use rehearsal::{PARENT_VARIABLE, end_with_parent};
 pub use roots::record_of_roots;
-pub use server::{RunMode, check, run, run_for_development};
+pub use server::{check, run, run_for_development};

@@ -26,13 +26,13 @@ use self::check::reject_development_settings;
 use self::locked::Locked;
 use self::serving::Run;
 use self::unlocked::Unlocked;
-use crate::bootstrap;
+use crate::bootstrap::{self, Start};
 use crate::config::Config;
 use crate::development::Development;
 
 /// What a node process is started for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RunMode {
+enum RunMode {
     /// Serves requests until shutdown.
     Serve,
     /// Creates or joins a Region, then exits.
@@ -40,13 +40,19 @@ pub enum RunMode {
 }
 
 /// Runs a node until `stop` completes or a fatal error occurs.
-pub async fn run(
+pub async fn run(config: Config, stop: impl Future<Output = ()> + Send) -> Result<(), Failure> {
+    reject_development_settings(&config)?;
+    run_boxed(config, None, None, Box::pin(stop)).await
+}
+
+/// Does the same as [`run`], for the time of a command that creates or joins a Region.
+pub async fn run_for_setup(
     config: Config,
-    mode: RunMode,
+    start: Start,
     stop: impl Future<Output = ()> + Send,
 ) -> Result<(), Failure> {
     reject_development_settings(&config)?;
-    run_boxed(config, mode, None, Box::pin(stop)).await
+    run_boxed(config, Some(start), None, Box::pin(stop)).await
 }
 
 /// Does the same as [`run`], for a node of a development Region. Its configuration may also delay
@@ -56,18 +62,20 @@ pub fn run_for_development(
     development: Development,
     stop: BoxFuture<'_, ()>,
 ) -> LocalBoxFuture<'_, Result<(), Failure>> {
-    run_boxed(config, RunMode::Serve, Some(development), stop)
+    run_boxed(config, None, Some(development), stop)
 }
 
 fn run_boxed(
     config: Config,
-    mode: RunMode,
+    setup: Option<Start>,
     development: Option<Development>,
     stop: BoxFuture<'_, ()>,
 ) -> LocalBoxFuture<'_, Result<(), Failure>> {
+    let mode = if setup.is_some() { RunMode::Setup } else { RunMode::Serve };
     Box::pin(async move {
         let mut stop = stop.fuse();
-        let result = run_node(config.clone(), mode, development, Box::pin(&mut stop)).await;
+        let result =
+            run_node(config.clone(), (mode, setup), development, Box::pin(&mut stop)).await;
         if let Some(failure) = result.as_ref().err().filter(|_| mode == RunMode::Serve)
             && !stop.is_terminated()
         {
@@ -82,7 +90,7 @@ fn run_boxed(
 
 async fn run_node(
     config: Config,
-    mode: RunMode,
+    (mode, setup): (RunMode, Option<Start>),
     mut development: Option<Development>,
     mut stop: BoxFuture<'_, ()>,
 ) -> Result<(), Failure> {
@@ -99,13 +107,11 @@ async fn run_node(
     crate::retired::check(&config.node.data)?;
     crate::reserve::make_room(&config);
     crate::data_version::check(&config.node.data).await?;
-    let start = match mode {
-        RunMode::Serve => match bootstrap::wait(&config, &mut stop).await? {
-            None => return Ok(()),
-            start => start,
-        },
-        RunMode::Setup => None,
+    let start = match setup {
+        None => bootstrap::wait(&config, &mut stop).await?,
+        given => given,
     };
+    let Some(start) = start else { return Ok(()) };
     tokio::select! {
         biased;
         unlocked = crate::unlock::at_start(&config) => unlocked?,

@@ -60,8 +60,6 @@ impl Handlers {
             outside_authorities: request.outside_authorities.clone(),
             version: RegionVersion::NEWEST,
             recovery_key: request.recovery_key.clone(),
-            backup_rule: request.backup_rule,
-            keys_may_be_lost: request.keys_may_be_lost,
         })
     }
 }

@@ -15,11 +15,12 @@ impl Handlers {
     async fn link(
         &self,
         call: OperatorCall,
-        bundle: v1::PeerBundle,
+        (bundle, is_restored): (v1::PeerBundle, bool),
         trust: Option<LinkTrust>,
     ) -> Result<(keyward_model::Region, v1::AddRegionResponse), KmsError> {
         let links = &self.kms.links;
-        let has_former_authority = links.is_former_authority(&call, &bundle.ca_certificate);
+        let has_former_authority =
+            links.check_authority(&call, &bundle.ca_certificate, is_restored)?;
         let (name, id) = links
             .add_region(call, bundle.ca_certificate, &bundle.attestation, bundle.endpoints, trust)
             .await?;
@@ -136,7 +137,8 @@ impl Handlers {
         call: OperatorCall,
         r: &v1::AddRegionRequest,
     ) -> Handled<v1::AddRegionResponse> {
-        Ok(self.link(call, r.peer_bundle.clone().unwrap_or_default(), None).await?.1)
+        let bundle = r.peer_bundle.clone().unwrap_or_default();
+        Ok(self.link(call, (bundle, r.restored), None).await?.1)
     }
 
     pub async fn add_narrow_region(
@@ -147,7 +149,7 @@ impl Handlers {
         let (bundle, trust) =
             (r.peer_bundle.clone().unwrap_or_default(), r.trust.clone().unwrap_or_default());
         let trust = parse_link_trust(&trust.accounts, &trust.keys)?;
-        let (region, added) = self.link(call.clone(), bundle, Some(trust)).await?;
+        let (region, added) = self.link(call.clone(), (bundle, r.restored), Some(trust)).await?;
         let exposed = self.kms.links.exposed_after_change(&call, &region).await?;
         Ok(v1::AddNarrowRegionResponse {
             region: added.region,

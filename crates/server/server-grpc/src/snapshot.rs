@@ -162,7 +162,7 @@ impl Handlers {
     }
 
     pub async fn adopt_store(&self, call: OperatorCall, r: &v1::AdoptStoreRequest) -> Handled {
-        self.kms.cluster.adopt_store(call, &r.store).await
+        self.kms.cluster.adopt_store(call, &r.store, r.keys_may_be_lost).await
     }
 
     pub async fn sign_audit_heads(

@@ -157,8 +157,6 @@ impl Server {
             Arc::new(Caller::new(arn.clone(), vec![1; 16], now.plus_days(1), Issuer::Own));
         let request = InitializationRequest {
             recovery_key: None,
-            backup_rule: false,
-            keys_may_be_lost: false,
             version: keyward_state::RegionVersion::NEWEST,
             region: REGION.parse().unwrap(),
             timers: Timers::DEFAULT,

@@ -33,11 +33,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32};
 
 use keyward_authority::Authority;
-use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Risk, Timestamp};
+use keyward_model::{ErrorCode, KmsError, PrincipalArn, Region, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{
-    BackupCommand, Command, Initialization, Purpose, RegionVersion, RiskId, Timers,
-};
+use keyward_state::{Command, Initialization, Purpose, RegionVersion, Timers};
 
 use crate::access::call::OperatorCall;
 use crate::certificates::{Certificates, outside};
@@ -135,8 +133,6 @@ impl<E: NodeEnv> Cluster<E> {
         let authorities = outside::validate(&request.outside_authorities)?;
         if let Some(public_key) = &request.recovery_key {
             recovery_key::validate(public_key)?;
-        } else if request.backup_rule {
-            return Err(KmsError::validation("the backup rule needs a recovery key"));
         }
         let domain_key = self.host.hsm.generate_domain_key().await.map_err(|e| hsm_error(&e))?;
         let ca_private_key = self
@@ -169,15 +165,6 @@ impl<E: NodeEnv> Cluster<E> {
         }));
         self.host.change(call.deadline, command).await?;
         self.links.admit_as_initialized();
-        if request.backup_rule {
-            self.host.change_backup(call.deadline, BackupCommand::SetRule(true)).await?;
-        }
-        if request.keys_may_be_lost {
-            for risk in [Risk::NoRecoveryKey, Risk::NoBackupRule] {
-                let id = RiskId { risk, subject: String::new() };
-                self.record_acceptance(id, &call.caller.principal, call.deadline).await?;
-            }
-        }
         Ok(hex::encode(region_id))
     }
 }
@@ -203,8 +190,4 @@ pub struct InitializationRequest {
     pub version: RegionVersion,
     /// The public part of the recovery key.
     pub recovery_key: Option<Vec<u8>>,
-    /// Whether the backup rule is on from the start.
-    pub backup_rule: bool,
-    /// Whether the operator accepts a missing recovery key, and a backup rule that is off.
-    pub keys_may_be_lost: bool,
 }

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use keyward_commands::risks;
 use keyward_model::Risk;
 use keyward_proto::v1;
-use keyward_terminal::output::{date, errln, print_done, print_fields};
+use keyward_terminal::output::{date, print_done, print_fields};
 use keyward_terminal::{ConnectArgs, Failure, fields};
 use serde_json::json;
 
@@ -51,23 +51,15 @@ pub async fn set(connect: &ConnectArgs, command: RuleCommand) -> Result<(), Fail
     Ok(())
 }
 
-pub async fn adopt(connect: &ConnectArgs, store: &str) -> Result<(), Failure> {
+pub async fn adopt(
+    connect: &ConnectArgs,
+    store: &str,
+    keys_may_be_lost: bool,
+) -> Result<(), Failure> {
     let store = store.trim_end_matches('/').to_owned();
-    let client = connect.operator()?;
-    let unmerged = async || {
-        let status = client.call(v1::GetBackupStatusRequest {}).await;
-        status.map(|it| it.unmerged_snapshots).unwrap_or_default()
-    };
-    let before = unmerged().await;
-    let adopted = client.call(v1::AdoptStoreRequest { store: store.clone() }).await;
+    let request = v1::AdoptStoreRequest { store: store.clone(), keys_may_be_lost };
+    let adopted = connect.operator()?.call(request).await;
     adopted.map_err(|error| Failure::from(error).with_list_hint("keyward backup status"))?;
-    let after = unmerged().await;
-    for snapshot in before.iter().filter(|it| !after.contains(it)) {
-        errln!(
-            "warning: the Region still lacks keys or revocations of {snapshot}, but no check says so \
-             until a job's next run there. Unless you give them up, {HOW_TO_MERGE}"
-        );
-    }
     print_done(
         connect.output,
         &format!("{store} counts as a new store from its job's next run on"),

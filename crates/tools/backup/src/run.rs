@@ -74,6 +74,8 @@ pub const NO_RECOVERY_KEY: &str = "no recovery key opens it, so it is lost with 
 #[derive(Default)]
 pub struct Report {
     stored: Option<Stored>,
+    /// The snapshots with changes that the Region lacks.
+    unmerged: Vec<String>,
     pub audit_records: u64,
     pub deleted_snapshots: u64,
     pub deleted_parts: u64,
@@ -264,6 +266,12 @@ pub async fn run_once(
     if stored.is_some_and(|stored| !stored.header.has_recovery_key()) {
         report.problems.push(format!("the snapshot is stored, but {NO_RECOVERY_KEY}"));
     }
+    // A job that keeps running has no exit status, and must go on storing changes.
+    let lacked =
+        if args.interval().is_some() { &mut report.warnings } else { &mut report.problems };
+    lacked.extend(report.unmerged.iter().map(|name| {
+        format!("the Region lacks keys or revocations of {name}: {}", comparison::HOW_TO_MERGE)
+    }));
     report.print(connect, &store)
 }
 
@@ -308,9 +316,7 @@ async fn put_snapshot(
         let is_checked = report.note("the snapshot was not reported", compared).is_some();
         report.stored = Some(Stored { name, header, bytes, is_checked });
     }
-    report.warnings.extend(manifest.unmerged.iter().map(|name| {
-        format!("the Region lacks keys or revocations of {name}: {}", comparison::HOW_TO_MERGE)
-    }));
+    report.unmerged.clone_from(&manifest.unmerged);
     Ok(())
 }
 

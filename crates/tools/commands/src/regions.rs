@@ -58,6 +58,9 @@ Example:
         /// that are not local
         #[arg(long, conflicts_with_all = ["accounts", "keys"])]
         wide: bool,
+        /// Accept a CA that the Region has replaced, because it was restored from an earlier backup
+        #[arg(long)]
+        restored: bool,
     },
     /// Set the accounts and keys for which the principals of a linked Region count here
     #[command(
@@ -216,14 +219,15 @@ pub async fn add(
     client: &Client,
     bundle: v1::PeerBundle,
     trust: Option<v1::LinkTrust>,
+    restored: bool,
 ) -> Result<v1::AddNarrowRegionResponse, Failure> {
     let peer_bundle = Some(bundle);
     if trust.is_some() {
-        let request = v1::AddNarrowRegionRequest { peer_bundle, trust };
+        let request = v1::AddNarrowRegionRequest { peer_bundle, trust, restored };
         return Ok(client.call(request).await?);
     }
     let v1::AddRegionResponse { region, region_id, has_former_authority } =
-        client.call(v1::AddRegionRequest { peer_bundle }).await?;
+        client.call(v1::AddRegionRequest { peer_bundle, restored }).await?;
     Ok(v1::AddNarrowRegionResponse {
         region,
         region_id,
@@ -275,7 +279,7 @@ pub async fn region(
                 }
             }
         }
-        RegionCommand::Add { bundle: path, endpoints, trust, wide } => {
+        RegionCommand::Add { bundle: path, endpoints, trust, wide, restored } => {
             let mut bundle = decode_bundle(&Input::argument(path, Kind::TOKEN)?)?;
             if !endpoints.is_empty() {
                 bundle.endpoints = endpoints;
@@ -285,16 +289,9 @@ pub async fn region(
             if trust.is_none() && !wide && !is_linked(client, &bundle).await? {
                 return Err(risks::refusal(Risk::WideLink));
             }
-            let added = add(client, bundle, trust.clone()).await?;
+            let added = add(client, bundle, trust.clone(), restored).await?;
             if wide {
                 risks::record(client, Risk::WideLink, &added.region).await?;
-            }
-            if added.has_former_authority {
-                errln!(
-                    "warning: {} had replaced the CA in this bundle, so its key may be in the wrong \
-                     hands. Unless that Region was just restored, add its current bundle at once.",
-                    added.region
-                );
             }
             let exposed = added.access_keys_to_replace.as_ref();
             if format == Format::Json {

@@ -25,7 +25,7 @@ The Region records who has accepted it. If the risk ends and returns, somebody m
         /// Name of the risk
         #[arg(value_parser = PossibleValuesParser::new(Risk::ALL.map(Risk::name)).try_map(|it| it.parse::<Risk>()))]
         risk: Risk,
-        /// The Region or the CA that it concerns, if `keyward risk list` shows one
+        /// The Region, the CA or the service that it concerns, if `keyward risk list` shows one
         subject: Option<String>,
     },
 }
@@ -61,15 +61,25 @@ pub fn refusal(risk: Risk) -> Failure {
 }
 
 /// Fails if the Region is free of a risk, and would demand that somebody accepts it.
-pub async fn refuse_if_new(client: &Client, risk: Risk) -> Result<(), Failure> {
+pub async fn refuse_if_new(client: &Client, risk: Risk, subject: &str) -> Result<(), Failure> {
     let status = fetch_status(client).await?;
     let demands_it = status.purpose == "production"
         && !status.rehearsal
         && status.region_version >= RegionVersion::RISKS.number().into();
-    match demands_it && status.risks.iter().all(|it| it.name != risk.name()) {
+    match demands_it
+        && status.risks.iter().all(|it| it.name != risk.name() || it.subject != subject)
+    {
         true => Err(refusal(risk)),
         false => Ok(()),
     }
+}
+
+/// Returns whether the Region is known to be for development or a rehearsal, or to have accepted a risk.
+pub async fn is_allowed(client: &Client, risk: Risk) -> bool {
+    fetch_status(client).await.is_ok_and(|status| {
+        let is_accepted = |it: &v1::Risk| it.name == risk.name() && it.accepted_by.is_some();
+        status.purpose != "production" || status.rehearsal || status.risks.iter().any(is_accepted)
+    })
 }
 
 /// Records the choice of an operator who has entered a risk with its flag.

@@ -4,7 +4,7 @@ use clap::Subcommand;
 use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{
-    Format, check_secret_output, errln, format_fields, outln, print_done, print_json, print_list,
+    Format, check_secret_output, format_fields, outln, print_done, print_json, print_list,
     print_secret,
 };
 use keyward_terminal::{ConnectArgs, Failure, fields, row};
@@ -118,12 +118,15 @@ fn print_roots(format: Format, listed: &v1::ListRootsResponse) {
         let nodes: Vec<String> = listed.missing_nodes.iter().map(ToString::to_string).collect();
         outln!("\nno response from node {}", nodes.join(", "));
     }
-    warn_of_cycle(listed);
+    if format == Format::Table && !listed.cycle_warning.is_empty() {
+        outln!("\n{}", listed.cycle_warning);
+    }
 }
 
-fn warn_of_cycle(listed: &v1::ListRootsResponse) {
-    if !listed.cycle_warning.is_empty() {
-        errln!("warning: {}", listed.cycle_warning);
+fn check_cycle(listed: &v1::ListRootsResponse) -> Result<(), Failure> {
+    match listed.cycle_warning.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::new(&listed.cycle_warning)),
     }
 }
 
@@ -132,10 +135,8 @@ pub async fn remove(client: &Client, node: u64, root: String) -> Result<(), Fail
     let request = v1::RemoveRootRequest { node_id: node, root_id: root };
     client.call(request).await?;
     // Only a removal can close a cycle. It has succeeded, even if this call fails.
-    if let Ok(listed) = roots(client).await {
-        warn_of_cycle(&listed);
-    }
-    Ok(())
+    let listed = roots(client).await.unwrap_or_default();
+    check_cycle(&listed).map_err(|failure| failure.about("after the removal of this root"))
 }
 
 impl RootCall {
@@ -145,6 +146,7 @@ impl RootCall {
             Self::Status => {
                 let listed = roots(&connect.operator()?).await?;
                 print_roots(format, &listed);
+                check_cycle(&listed)?;
                 // The health of a root is unknown until its first probe. That is no failure: each copy
                 // of a domain key was opened as soon as it was sealed for the new root.
                 let is_healthy = |root: &v1::Root| {

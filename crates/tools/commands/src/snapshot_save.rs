@@ -6,14 +6,16 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use keyward_backup_file::{Header, Reader, SnapshotError};
-use keyward_client::{CallError, Retry};
+use keyward_client::{CallError, Client, Retry};
 use keyward_env::{Env, RealEnv};
+use keyward_model::Risk;
 use keyward_proto::v1;
-use keyward_terminal::output::{self, Format, errln, format_time, print_fields};
+use keyward_terminal::output::{self, Format, format_time, print_fields};
 use keyward_terminal::{AtomicFile, ConnectArgs, Failure, fields, progress};
 use tonic::Streaming;
 
 use crate::recovery_key::HOW_TO_SET;
+use crate::risks;
 
 #[derive(Args, Clone, Debug)]
 pub struct SaveArgs {
@@ -59,7 +61,9 @@ pub async fn save(connect: &ConnectArgs, format: Format, args: SaveArgs) -> Resu
             c.save_snapshot(r).await
         })
         .await;
-    let Some(file) = file else { return write_to_stdout(stream?).await };
+    let Some(file) = file else {
+        return check_recovery_key(&operator, write_to_stdout(stream?).await?.as_ref()).await;
+    };
     let (header, bytes) = receive(stream?, file.draft()).await?;
     file.commit().map_err(io_error("write", &args.file))?;
     print_fields(
@@ -75,34 +79,38 @@ pub async fn save(connect: &ConnectArgs, format: Format, args: SaveArgs) -> Resu
             Seconds = (RealEnv.boot_now() - began).as_millis() as f64 / 1000.0
         ],
     );
-    warn_without_recovery_key(&header);
-    Ok(())
+    check_recovery_key(&operator, Some(&header)).await
 }
 
-fn warn_without_recovery_key(header: &Header) {
-    if !header.has_recovery_key() {
-        errln!(
-            "warning: the Region has no recovery key, so this snapshot is worthless if the nodes' \
-             roots are lost with their machines\n  next: {HOW_TO_SET}"
-        );
+/// Fails if no recovery key opens the snapshot, unless the Region may do without one.
+async fn check_recovery_key(client: &Client, header: Option<&Header>) -> Result<(), Failure> {
+    if header.is_some_and(Header::has_recovery_key)
+        || risks::is_allowed(client, Risk::NoRecoveryKey).await
+    {
+        return Ok(());
     }
+    Err(Failure::new(
+        "the snapshot is saved, but no recovery key opens it, so it is lost with the nodes' roots",
+    )
+    .next(HOW_TO_SET))
 }
 
-async fn write_to_stdout(mut stream: SnapshotStream) -> Result<(), Failure> {
+/// Returns the snapshot's header, if it has a valid one.
+async fn write_to_stdout(mut stream: SnapshotStream) -> Result<Option<Header>, Failure> {
     // The beginning of the snapshot, until its header is complete.
-    let mut start = Some(Vec::new());
+    let (mut start, mut header) = (Some(Vec::new()), None);
     while let Some(chunk) = next_chunk(&mut stream).await? {
         output::write(&chunk).map_err(|e| output::write_error(&e))?;
         if let Some(mut bytes) = start.take() {
             bytes.extend(chunk);
             match Reader::open(&bytes[..]) {
-                Ok(reader) => warn_without_recovery_key(reader.header()),
+                Ok(reader) => header = Some(reader.header().clone()),
                 Err(SnapshotError::Truncated { .. }) => start = Some(bytes),
                 Err(_) => {}
             }
         }
     }
-    Ok(())
+    Ok(header)
 }
 
 /// Creates the file that holds the snapshot until it is complete.

@@ -101,6 +101,9 @@ stopped, and logs to standard error.")]
         /// The directory with that server's .jwk files
         #[arg(value_name = "DIR")]
         directory: PathBuf,
+        /// Do not ask this linked Region whether it has blocked the keys, for example because it is lost
+        #[arg(long, value_name = "REGION")]
+        without_region: Vec<keyward_model::Region>,
     },
 }
 
@@ -116,9 +119,9 @@ impl TangCommand {
             Self::Replicate { name, region } => {
                 Maker::new(connect, name).await?.replicate(&region).await
             }
-            Self::Import { name, directory } => {
+            Self::Import { name, directory, without_region } => {
                 let files = keys::read_files(&directory)?;
-                Maker::new(connect, name).await?.import(&files).await
+                Maker::new(connect, name).await?.import(&files, &without_region).await
             }
         }
     }

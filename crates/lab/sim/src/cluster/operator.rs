@@ -146,8 +146,6 @@ impl Cluster {
         self.all_running().await?;
         let request = InitializationRequest {
             recovery_key: None,
-            backup_rule: false,
-            keys_may_be_lost: false,
             version: self.newest_version(0),
             purpose: self.purpose,
             region: self.region.clone(),

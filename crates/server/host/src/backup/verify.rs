@@ -158,11 +158,6 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     if authorities.pinned.is_none() {
         errln!("warning: without --ca, only the store says which authority is the Region's");
     }
-    for name in manifest.iter().flat_map(|manifest| &manifest.unmerged) {
-        errln!(
-            "warning: at the last run, the Region lacked changes of {name}: see `keyward backup status`"
-        );
-    }
     if !archived.is_empty() {
         let why =
             format!("the check is incomplete, since objects are archived: {}", archived.join(", "));
@@ -178,7 +173,13 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
     if newest.is_some_and(|header| !header.has_recovery_key()) {
         return Err(Failure::new(format!("the newest snapshot is intact, but {NO_RECOVERY_KEY}")));
     }
-    Ok(())
+    match manifest.iter().flat_map(|manifest| &manifest.unmerged).next() {
+        None => Ok(()),
+        Some(name) => Err(Failure::new(format!(
+            "the backups are intact, but at the last run, the Region lacked keys or revocations of {name}"
+        ))
+        .next("see `keyward backup status`")),
+    }
 }
 
 /// `signed` has the signer, and whether the recovery key opens the snapshot.

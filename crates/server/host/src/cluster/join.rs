@@ -121,7 +121,10 @@ async fn catch_up(config: &Config, entry: &Entry, timeout: Duration) -> Result<(
             errln!("  still waiting: {last_error}");
         }
     });
-    let entered = with_running_node(config, async { Ok(RealEnv.timeout(timeout, entering).await) });
+    let entered =
+        with_running_node(config, keyward_node::bootstrap::Start::AsMember(None), async {
+            Ok(RealEnv.timeout(timeout, entering).await)
+        });
     let entered = entered.await.inspect_err(|_| errln!("{AGAIN}"))?;
     match entered {
         Some(Ok(())) => Ok(()),

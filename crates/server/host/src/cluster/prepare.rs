@@ -35,14 +35,26 @@ fn key_pair(directory: &Path, name: &str) -> Result<[PathBuf; 2], Failure> {
     let [private, public] = ["key", "pub"].map(|ending| directory.join(format!("{name}.{ending}")));
     check_pair(&private, &public)?;
     if !private.exists() {
-        let (key, _) = signing_request().map_err(Failure::from_error)?;
-        write_durably(&private, pem::encode("PRIVATE KEY", &key).as_bytes(), 0o600)?;
+        create_key(&private)?;
     }
-    let key = Input::file(&private, Kind::PEM)?.private_key()?;
-    let key = signing_request_for(&key.der).and_then(|request| requested_key(&request));
-    let key = key.map_err(|error| Failure::from_error(error).about(private.display()))?;
-    write_durably(&public, pem::encode("PUBLIC KEY", &key).as_bytes(), 0o644)?;
+    write_durably(&public, pem::encode("PUBLIC KEY", &public_part(&private)?).as_bytes(), 0o644)?;
     Ok([private, public])
+}
+
+/// Writes a new private key. Fails if the file exists.
+pub fn create_key(file: &Path) -> Result<(), Failure> {
+    if file.exists() {
+        return Err(Failure::new(format!("{} already exists", file.display())));
+    }
+    let (key, _) = signing_request().map_err(Failure::from_error)?;
+    write_durably(file, pem::encode("PRIVATE KEY", &key).as_bytes(), 0o600)
+}
+
+/// Returns the public part of the private key in a file.
+pub fn public_part(file: &Path) -> Result<Vec<u8>, Failure> {
+    let key = Input::file(file, Kind::PEM)?.private_key()?;
+    let key = signing_request_for(&key.der).and_then(|request| requested_key(&request));
+    key.map_err(|error| Failure::from_error(error).about(file.display()))
 }
 
 /// Creates the files that do not exist. Returns the paths of the secret, and of the private and the public key of

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use keyward_node::bootstrap::Start;
 use keyward_node::config::Config;
 use keyward_node::server;
 use keyward_terminal::{Failure, set_log_filter, start_log};
@@ -14,11 +15,12 @@ pub fn start_quiet_log(config: &Config) {
 /// Runs the node in this process until `work` is done, then stops it.
 pub async fn with_running_node<T>(
     config: &Config,
+    start: Start,
     work: impl Future<Output = Result<T, Failure>>,
 ) -> Result<T, Failure> {
     let stop = Arc::new(tokio::sync::Notify::new());
     let stopped = Arc::clone(&stop);
-    let node = server::run(config.clone(), server::RunMode::Setup, async move {
+    let node = server::run_for_setup(config.clone(), start, async move {
         tokio::select! {
             () = keyward_terminal::shutdown_signal() => {}
             () = stopped.notified() => {}

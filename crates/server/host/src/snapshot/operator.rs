@@ -30,7 +30,7 @@ type PrivateKey = zeroize::Zeroizing<Vec<u8>>;
 /// Returns the public key in a file, or else a new key pair.
 pub fn new_or_given_key(file: Option<&Path>) -> Result<(Option<PrivateKey>, Vec<u8>), Failure> {
     if let Some(file) = file {
-        return Ok((None, keyward_node::bootstrap::public_key(file)?));
+        return Ok((None, keyward_node::founder::public_key(file)?));
     }
     let (key, request) = signing_request().map_err(Failure::from_error)?;
     Ok((Some(key), requested_key(&request).map_err(Failure::from_error)?))

@@ -16,12 +16,12 @@ use keyward_terminal::Failure;
 use parking_lot::Mutex;
 
 use super::Start;
-use super::founder::Draft;
-use super::inputs::{self, FirstKeys};
+use super::inputs;
 use super::invitation_file::InvitationFile;
 use super::messages::{self, Request, Response};
 use super::responder::{Responder, Role};
 use crate::config::{BootstrapSection, Config};
+use crate::founder::{Draft, Plan};
 use crate::setup::entry::Entry;
 use crate::setup::preflight;
 use crate::setup::record::{PrivateKey, Record};
@@ -140,7 +140,7 @@ pub async fn wait(
     let can_restart = AtomicBool::new(!matches!(config.root, RootSpec::Peers(_)));
     let peer = Mutex::new(peer);
     let waiting = Arc::new(Waiting { peer, reason, is_released, splits, others, can_restart });
-    let mut rounds = Rounds { config, section, waiting: &waiting, keys: None };
+    let mut rounds = Rounds { config, section, waiting: &waiting, plan: None };
     // The terms must be known before any peer can ask.
     if let Err(reason) = rounds.read_files().await? {
         waiting.set_reason(reason);
@@ -167,7 +167,7 @@ struct Rounds<'a> {
     config: &'a Config,
     section: &'a BootstrapSection,
     waiting: &'a Arc<Waiting>,
-    keys: Option<FirstKeys>,
+    plan: Option<Plan>,
 }
 
 impl Rounds<'_> {
@@ -194,12 +194,12 @@ impl Rounds<'_> {
                 "{commands}, or an invitation. If this Region has existed before, restore it instead"
             )));
         }
-        if self.keys.is_none() {
-            if let Some(file) = FirstKeys::missing_file(section) {
+        if self.plan.is_none() {
+            if let Some(file) = inputs::missing_file(section) {
                 return Ok(missing(file));
             }
-            self.keys = FirstKeys::read(section)?;
-            let terms = self.keys.as_ref().map(|keys| keys.terms(self.config, section));
+            self.plan = inputs::plan(section)?;
+            let terms = self.plan.as_ref().map(|plan| inputs::terms(plan, self.config, section));
             self.waiting.with_peer(|peer| peer.set_terms(terms.unwrap_or_default())).await;
         }
         Ok(Ok(secret))
@@ -216,7 +216,7 @@ impl Rounds<'_> {
         }
         let lacking = super::pads::give(splits, secret, (&self.config.address(), others)).await;
         if let Some(key) =
-            self.keys.as_ref().and_then(|it| it.recovery.clone()).filter(|_| lacking.is_empty())
+            self.plan.as_ref().and_then(|it| it.recovery_key.clone()).filter(|_| lacking.is_empty())
         {
             unlock::step(self.config, move |it| it.seal_for_recovery(&key)).await?;
         }
@@ -263,9 +263,13 @@ impl Rounds<'_> {
                 Step::Wait(reason) => reason,
                 Step::Ask => continue,
                 Step::Found(peers) => {
-                    let keys = self.keys.ok_or_else(|| Failure::new("no operator key was read"))?;
-                    let draft = Draft::begin(self.config, self.section, self.waiting, keys, peers);
-                    return Ok(Start::AsFounder(Box::new(draft.await?)));
+                    tracing::info!(
+                        "all peers are empty and have promised, so this node founds the Region"
+                    );
+                    let plan = self.plan.ok_or_else(|| Failure::new("no operator key was read"))?;
+                    let record = self.waiting.with_peer(|peer| peer.disk().clone()).await;
+                    let draft = Draft::begin(self.config, &record, plan, peers)?;
+                    return Ok(Start::AsFounder(Box::new(draft), Arc::clone(self.waiting)));
                 }
                 Step::Enter(admission) => {
                     let invitation_key = PrivateKey::default();

@@ -38,7 +38,7 @@ pub(super) struct Run {
     pub(super) mode: RunMode,
     pub(super) development: Option<Development>,
     /// What is left of founding or joining.
-    pub(super) start: Option<Start>,
+    pub(super) start: Start,
     pub(super) hangup: Option<Signal>,
 }
 
@@ -114,9 +114,7 @@ pub(super) async fn serve(
         RealEnv.spawn(future::select(Box::pin(serve), ended).map(drop));
         RealEnv.spawn(observe::update_process_metrics(Arc::clone(&kms), config.clone()));
     }
-    if let Some(start) = start {
-        start.finish(&config, &kms, &grpc_server.terminator()).await?;
-    }
+    start.finish(&config, &kms, &grpc_server.terminator()).await?;
     kms.keep_splits();
     tracing::info!(node = id, region = %config.node.region, listen = %config.node.listen,
         "the node is up");

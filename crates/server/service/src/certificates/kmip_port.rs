@@ -31,20 +31,12 @@ pub(crate) fn no_port_certificate() -> KmsError {
     )
 }
 
-/// Returns whether somebody outside the Region may have the keys of the port.
-fn is_exposed(state: &State, port: &PortCertificate) -> bool {
-    state.region.as_ref().is_some_and(|it| fingerprint(&it.ca_certificate) != port.made_under)
-}
-
 /// Returns what an operator must do about the certificate, if anything.
 pub(crate) fn fault(state: &State, now: Timestamp) -> Option<String> {
     let port = state.port_certificate().filter(|_| !state.is_rehearsal())?;
-    let text = match port.not_after < now.plus_days(SOON_DAYS) {
-        _ if is_exposed(state, port) => "is exposed: run `keyward kmip certificate replace`",
-        true => "expires soon: run `keyward kmip certificate renew`",
-        false => return None,
-    };
-    Some(format!("the certificate of the KMIP port {text}"))
+    let text =
+        "the certificate of the KMIP port expires soon: run `keyward kmip certificate renew`";
+    (port.not_after < now.plus_days(SOON_DAYS)).then(|| text.to_owned())
 }
 
 async fn open<E: NodeEnv>(
@@ -109,7 +101,7 @@ impl<E: NodeEnv> Certificates<E> {
         call: &OperatorCall,
     ) -> Result<(Arc<PortCertificate>, bool), KmsError> {
         let port = call.state.port_certificate().ok_or_else(no_port_certificate)?;
-        Ok((Arc::clone(port), is_exposed(&call.state, port)))
+        Ok((Arc::clone(port), call.state.is_kmip_port_exposed()))
     }
 
     /// Replaces it. Without `names`, the present ones stay, and those of the members are added.

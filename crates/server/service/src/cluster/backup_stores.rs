@@ -163,11 +163,26 @@ impl<E: NodeEnv> Cluster<E> {
     }
 
     /// Forgets what jobs have reported of a store.
-    pub async fn adopt_store(&self, call: OperatorCall, store: &str) -> Result<(), KmsError> {
+    pub async fn adopt_store(
+        &self,
+        call: OperatorCall,
+        store: &str,
+        keys_may_be_lost: bool,
+    ) -> Result<(), KmsError> {
         check_text("Store", store)?;
-        if call.state.store_records().iter().all(|it| it.store != store) {
+        let records =
+            Vec::from_iter(call.state.store_records().iter().filter(|it| it.store == store));
+        if records.is_empty() {
             let why = format!("no job has reported the store {store}: see `keyward backup status`");
             return Err(KmsError::new(ErrorCode::NotFoundException, why));
+        }
+        let lacked =
+            records.iter().flat_map(|it| &it.unmerged).find(|(_, end)| !call.state.includes(end));
+        if let Some((snapshot, _)) = lacked.filter(|_| !keys_may_be_lost) {
+            return Err(KmsError::validation(format!(
+                "the Region lacks keys or revocations of {snapshot} in {store}: merge them, as \
+                 `keyward backup status` says. To give them up instead, pass --keys-may-be-lost"
+            )));
         }
         self.host
             .change_backup(call.deadline, BackupCommand::ForgetStore(store.to_owned()))

@@ -1,4 +1,4 @@
-//! Creates a Region without a caller, on behalf of the configuration, and hands the first
+//! Creates a Region without a caller, on behalf of a configuration or a command, and hands the first
 //! principals their certificates (`docs/decisions/0025-founding.md`).
 
 use std::sync::Arc;
@@ -7,9 +7,11 @@ use std::time::Duration;
 use keyward_audit::Value;
 use keyward_authority::{Issuer, Registered};
 use keyward_model::limits::CERTIFICATE_DAYS_DEFAULT;
-use keyward_model::{KmsError, NodeId, PrincipalArn, Timestamp};
+use keyward_model::{KmsError, NodeId, PrincipalArn, Risk, Timestamp};
 use keyward_raft::NodeEnv;
-use keyward_state::{Command, Fingerprint, InvitationId, PrincipalKinds, Reply};
+use keyward_state::{
+    BackupCommand, Command, Fingerprint, InvitationId, PrincipalKinds, Reply, RiskId,
+};
 
 use super::{Cluster, InitializationRequest};
 use crate::access::call::{Caller, OperatorCall};
@@ -28,6 +30,10 @@ pub struct Founding {
     pub operator_certificate: (Vec<u8>, Timestamp),
     /// The backup identity, with serial number and expiry of its certificate.
     pub backup: Option<(PrincipalArn, (Vec<u8>, Timestamp))>,
+    /// Whether the backup rule is on from the start.
+    pub backup_rule: bool,
+    /// The risks that the first operator accepts, if the Region has them.
+    pub accepted: Vec<Risk>,
     /// The address of each other peer, and the fingerprint of its public key.
     pub peers: Vec<(String, Fingerprint)>,
 }
@@ -44,11 +50,20 @@ pub struct ClaimedCertificate {
 }
 
 impl<E: NodeEnv> Cluster<E> {
-    /// Creates a Region with this node as its only member. Returns a used invitation and a node id
-    /// for each other peer. If this fails, the stores must be discarded.
-    pub async fn found(&self, founding: Founding) -> Result<Vec<(InvitationId, NodeId)>, KmsError> {
-        let Founding { region, operator_certificate: (serial, not_after), backup, peers } =
-            founding;
+    /// Creates a Region with this node as its only member. Returns the Region's id, and a used
+    /// invitation and a node id for each other peer. If this fails, the stores must be discarded.
+    pub async fn found(
+        &self,
+        founding: Founding,
+    ) -> Result<(String, Vec<(InvitationId, NodeId)>), KmsError> {
+        let Founding {
+            region,
+            operator_certificate: (serial, not_after),
+            backup,
+            backup_rule,
+            accepted,
+            peers,
+        } = founding;
         let deadline = self.host.boot_now() + FOUNDING_TIMEOUT;
         let (operator, operator_serial) = (region.operator.clone(), hex::encode(&serial));
         let call = OperatorCall {
@@ -58,7 +73,6 @@ impl<E: NodeEnv> Cluster<E> {
             issued: Arc::default(),
             deadline,
         };
-        let backup_rule = region.backup_rule;
         let region_id = self.initialize_region(call, region).await?;
         let others = Vec::from_iter(peers.iter().map(|(address, _)| &**address)).join(",");
         let mut details = vec![
@@ -76,6 +90,11 @@ impl<E: NodeEnv> Cluster<E> {
         }
         if backup_rule {
             details.push(("backupRule", Value::Bool(true)));
+            self.host.change_backup(deadline, BackupCommand::SetRule(true)).await?;
+        }
+        for risk in accepted {
+            self.record_acceptance(RiskId { risk, subject: String::new() }, &operator, deadline)
+                .await?;
         }
         let mut invitations = Vec::new();
         for (address, key) in peers {
@@ -90,7 +109,7 @@ impl<E: NodeEnv> Cluster<E> {
             invitations.push((id, node));
         }
         self.host.audit.required_event(self.host.env(), "FoundRegion", "", &details).await?;
-        Ok(invitations)
+        Ok((region_id, invitations))
     }
 
     /// Returns a copy of the valid certificate that one of `principals` has for the key of a signing

@@ -137,12 +137,26 @@ impl<E: NodeEnv> RegionLinks<E> {
         Ok((attested.region, attested.region_id))
     }
 
-    /// Returns whether a linked Region had replaced this authority (DER) before the call.
-    #[must_use]
-    pub fn is_former_authority(&self, call: &OperatorCall, certificate: &[u8]) -> bool {
-        let peers = call.state.peer_regions().filter(|peer| peer.ca_certificate != certificate);
-        let lists = peers.filter_map(|peer| call.state.former_authorities().get(&peer.region_id));
-        lists.flatten().any(|former| former.certificate == certificate)
+    /// Returns whether a linked Region has replaced this authority (DER). Fails if so, unless that Region was restored.
+    pub fn check_authority(
+        &self,
+        call: &OperatorCall,
+        certificate: &[u8],
+        is_restored: bool,
+    ) -> Result<bool, KmsError> {
+        let mut peers = call.state.peer_regions().filter(|peer| peer.ca_certificate != certificate);
+        let replacer = peers.find(|peer| {
+            let former = call.state.former_authorities().get(&peer.region_id);
+            former.into_iter().flatten().any(|it| it.certificate == certificate)
+        });
+        match replacer {
+            Some(peer) if !is_restored => Err(KmsError::validation(format!(
+                "{} has replaced the CA in this peer bundle, so its key may be in the wrong hands: get the current \
+                 bundle from that Region's operator. If the Region was restored from an earlier backup, pass --restored",
+                peer.region
+            ))),
+            _ => Ok(replacer.is_some()),
+        }
     }
 
     /// Removes the link with a Region that is permanently lost.

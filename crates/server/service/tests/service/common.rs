@@ -91,8 +91,6 @@ pub async fn region_and_authority(
     let operator = caller(OPERATOR, Issuer::Own);
     let request = InitializationRequest {
         recovery_key: None,
-        backup_rule: false,
-        keys_may_be_lost: false,
         version,
         region,
         timers,

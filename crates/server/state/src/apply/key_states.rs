@@ -1,7 +1,8 @@
 //! The commands that set the state of a key. They also change the receipt of its creation.
 
 use keyward_api::Operation;
-use keyward_model::{KeyId, KeyState};
+use keyward_model::well_known::TANG_BLOCK_TAG;
+use keyward_model::{KeyId, KeyState, RegionVersion};
 
 use crate::keys::rows::Key;
 use crate::outcome::{DONE, Outcome, Reply};
@@ -15,7 +16,14 @@ impl Tx<'_, State> {
             true => (Operation::EnableKey, KeyState::Enabled),
             false => (Operation::DisableKey, KeyState::Disabled),
         };
-        self.edit_state(operation, id, |key| key.state = state)
+        // Whoever disables a key of a blocked Tang name wants it to stay disabled once the name is enabled.
+        let outlasts_block = !enabled && self.state.version() >= RegionVersion::RISKS;
+        self.edit_state(operation, id, |key| {
+            if outlasts_block && key.state == KeyState::Disabled {
+                key.tags.remove(TANG_BLOCK_TAG);
+            }
+            key.state = state;
+        })
     }
 
     pub(super) fn schedule_deletion(&mut self, key: KeyId, window_days: u32) -> Outcome {

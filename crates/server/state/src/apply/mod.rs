@@ -47,7 +47,7 @@ pub fn apply(state: &mut State, batch: &mut Batch, envelope: &Envelope) -> Outco
     if outcome.is_err() {
         tx.check_rejection(&running);
     } else {
-        tx.risks().end_acceptances();
+        tx.risks().follow_command();
     }
     if let Command::MergeFeed { .. }
     | Command::AdoptHomeRows { .. }

@@ -6,13 +6,14 @@ use std::sync::Arc;
 use keyward_api::guards::Approval;
 use keyward_model::root_kinds::FILE;
 use keyward_model::{PrincipalArn, Region, RegionVersion, Risk, SERVICE_ARN_PREFIX, Timestamp};
+use ring::digest::{SHA256, digest};
 use serde::{Deserialize, Serialize};
 
 use crate::invariants::Found;
 use crate::outcome::{DONE, Outcome};
 use crate::tables::{Declaration, Schema, meta_row};
 use crate::tx::Tx;
-use crate::{AccessKey, Openers, Purpose, codec};
+use crate::{AccessKey, Entity, Openers, Purpose, codec};
 
 /// One instance of a risk.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -40,6 +41,8 @@ pub struct Risks {
     accepted: BTreeMap<RiskId, Acceptance>,
     /// Until when each forgotten Region got the secrets of access keys.
     forgotten: BTreeMap<Region, Timestamp>,
+    /// The public part of the key for links, and the Region's authority when that key was first seen.
+    link_key: Option<(Vec<u8>, Vec<u8>)>,
 }
 
 /// This part of the state: its own rows and indexes, with all earlier parts nested inside.
@@ -138,13 +141,22 @@ impl RisksPart {
             Risk::DependentStore => {
                 region_if(self.last_backup().as_ref().is_some_and(|it| it.stores.all_depend()))
             }
-            Risk::UnrestrictedService => {
-                let services = self.entities_below(SERVICE_ARN_PREFIX.to_owned());
-                let open =
-                    services.filter(|it| it.home == self.region_id() && it.service_scope.is_none());
-                open.filter_map(|it| Some(it.arn.strip_prefix(SERVICE_ARN_PREFIX)?.to_owned()))
-                    .collect()
+            Risk::UnrestrictedService => self.services_where(|it| it.service_scope.is_none()),
+            Risk::AnyContextService => self.services_where(|it| {
+                it.service_scope.as_ref().is_some_and(|scope| scope.context_name.is_none())
+            }),
+            Risk::OutdatedRecoveryKey => {
+                region_if(self.recovery_key.iter().any(|it| self.has_replaced(&it.authority)))
             }
+            Risk::ExposedLinkKey => region_if(
+                self.peer_regions().next().is_some()
+                    && self
+                        .risks
+                        .link_key
+                        .iter()
+                        .any(|(_, authority)| self.has_replaced(authority)),
+            ),
+            Risk::ExposedKmipCertificate => region_if(self.is_kmip_port_exposed()),
             Risk::BreakGlassShares => region_if(
                 (self.break_glass().values())
                     .any(|it| it.opening.is_none() && matches!(it.openers, Openers::Shares { .. })),
@@ -153,6 +165,25 @@ impl RisksPart {
         subjects.sort();
         subjects.dedup();
         subjects
+    }
+
+    fn services_where(&self, is_risky: impl Fn(&Entity) -> bool) -> Vec<String> {
+        let services = self.entities_below(SERVICE_ARN_PREFIX.to_owned());
+        let risky = services.filter(|it| it.home == self.region_id() && is_risky(it));
+        risky.filter_map(|it| Some(it.arn.strip_prefix(SERVICE_ARN_PREFIX)?.to_owned())).collect()
+    }
+
+    /// The Region replaces its authority whenever somebody else may know its secrets.
+    fn has_replaced(&self, authority: &[u8]) -> bool {
+        self.region.as_ref().is_some_and(|it| it.ca_certificate != authority)
+    }
+
+    /// Returns whether somebody outside the Region may have the keys of the KMIP port.
+    #[must_use]
+    pub fn is_kmip_port_exposed(&self) -> bool {
+        (self.region.as_ref().zip(self.port_certificate())).is_some_and(|(facts, port)| {
+            digest(&SHA256, &facts.ca_certificate).as_ref() != port.made_under
+        })
     }
 
     fn has(&self, id: &RiskId) -> bool {
@@ -180,8 +211,16 @@ impl Tx<'_, RisksPart> {
         DONE
     }
 
-    /// Ends the acceptances of risks that are over, so that one that returns needs a new choice.
-    pub(crate) fn end_acceptances(&mut self) {
+    /// Notes a new key for links. Ends the acceptances of risks that are over, so that one that returns needs a new
+    /// choice.
+    pub(crate) fn follow_command(&mut self) {
+        let known = self.state.risks.link_key.as_ref().map(|(key, _)| key);
+        if self.state.region_key().as_ref().map(|it| &it.public_key) != known {
+            self.change_risks(|state, risks| {
+                risks.link_key = (state.region_key().as_ref().zip(state.region.as_ref()))
+                    .map(|(key, facts)| (key.public_key.clone(), facts.ca_certificate.clone()));
+            });
+        }
         if !self.state.risks.accepted.keys().all(|id| self.state.has(id)) {
             self.change_risks(|state, risks| risks.accepted.retain(|id, _| state.has(id)));
         }

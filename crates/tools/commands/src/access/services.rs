@@ -5,7 +5,7 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::ScopeOfService;
 use keyward_model::{ErrorCode, PrincipalArn, Risk, SERVICE_ARN_PREFIX};
 use keyward_proto::v1;
-use keyward_terminal::output::{check_secret_output, errln, print_list};
+use keyward_terminal::output::{check_secret_output, print_list};
 use keyward_terminal::{Failure, row};
 
 use super::{Actions, Request};
@@ -53,8 +53,11 @@ pub struct Scope {
     /// Name that the encryption context must have whenever a session uses a key
     #[arg(long, value_name = "NAME")]
     context_name: Option<String>,
+    /// Need no --context-name. A session can then use its caller's keys on data that is not the service's own
+    #[arg(long, conflicts_with = "context_name")]
+    any_context: bool,
     /// No limits. A session can then create grants and change policies, which outlive it
-    #[arg(long, conflicts_with_all = ["operations", "context_name"])]
+    #[arg(long, conflicts_with_all = ["operations", "context_name", "any_context"])]
     unrestricted: bool,
 }
 
@@ -65,6 +68,21 @@ impl Scope {
             .list(p::Operations, &self.operations)
             .optional(p::ContextName, self.context_name.as_ref())
             .optional(p::Unrestricted, self.unrestricted.then_some(true))
+    }
+
+    /// Returns whether these are the limits that a new service has.
+    fn is_default(&self) -> bool {
+        self.operations.is_empty() && self.context_name.is_none() && !self.unrestricted
+    }
+
+    /// Fails if these limits are a risk, and lack its flag.
+    async fn check(&self, actions: &Actions, arn: &str) -> Result<(), Failure> {
+        match self.context_name.is_some() || self.any_context || self.unrestricted {
+            true => Ok(()),
+            false => {
+                risks::refuse_if_new(&actions.client, Risk::AnyContextService, name_of(arn)).await
+            }
+        }
     }
 
     /// Returns whether an item of ListServiceScopes has these limits.
@@ -94,6 +112,7 @@ impl ServiceCommand {
         let (arn, scope) = match self {
             Self::List => return list(actions).await,
             Self::Register { arn, scope } => {
+                scope.check(actions, &arn).await?;
                 register(actions, &arn, &scope).await?;
                 (arn, scope)
             }
@@ -101,22 +120,24 @@ impl ServiceCommand {
                 return Err(risks::refusal(Risk::UnrestrictedService).about("no limit is named"));
             }
             Self::Restrict { arn, scope } => {
+                scope.check(actions, &arn).await?;
                 actions
                     .change(scope.request(&arn), "changed, on every node of this Region")
                     .await?;
                 (arn, scope)
             }
         };
-        if scope.unrestricted {
-            let name = arn.trim_start_matches(SERVICE_ARN_PREFIX);
-            return risks::record(&actions.client, Risk::UnrestrictedService, name).await;
-        }
-        // The command has succeeded, and must not fail for a warning.
-        if let Ok(scopes) = scopes(actions).await {
-            warn(&arn, scope_of(&scopes, &arn));
-        }
-        Ok(())
+        let risk = match scope {
+            Scope { unrestricted: true, .. } => Risk::UnrestrictedService,
+            Scope { any_context: true, .. } => Risk::AnyContextService,
+            _ => return Ok(()),
+        };
+        risks::record(&actions.client, risk, name_of(&arn)).await
     }
+}
+
+fn name_of(arn: &str) -> &str {
+    arn.trim_start_matches(SERVICE_ARN_PREFIX)
 }
 
 /// Returns the limits of this Region's services, and then of the linked Regions' services.
@@ -126,26 +147,6 @@ async fn scopes(actions: &Actions) -> Result<Vec<ScopeOfService>, Failure> {
 
 fn scope_of<'a>(scopes: &'a [ScopeOfService], arn: &str) -> Option<&'a ScopeOfService> {
     scopes.iter().find(|scope| scope.arn == arn)
-}
-
-fn warn(arn: &str, scope: Option<&ScopeOfService>) {
-    let name = arn.trim_start_matches(SERVICE_ARN_PREFIX);
-    let risk = match scope {
-        None | Some(ScopeOfService { operations: None, .. }) => {
-            "can do all that its callers may do in KMS, and create lasting grants"
-        }
-        Some(ScopeOfService { context_name: None, .. }) => {
-            "can use its callers' keys on data that is not its own"
-        }
-        _ => return,
-    };
-    let options = match name {
-        "s3.amazonaws.com" => "--operation GenerateDataKey,Decrypt --context-name aws:s3:arn",
-        _ => "--context-name NAME",
-    };
-    errln!(
-        "warning: {name} {risk}. In its home Region, run: keyward service restrict {name} {options}"
-    );
 }
 
 async fn list(actions: &Actions) -> Result<(), Failure> {
@@ -171,9 +172,6 @@ async fn list(actions: &Actions) -> Result<(), Failure> {
             Operations = operations,
             ContextName = scope.and_then(|it| it.context_name.as_ref())
         ]);
-        if !principal.disabled {
-            warn(&principal.arn, scope);
-        }
     }
     print_list(actions.format, "Services", &rows);
     Ok(())
@@ -185,7 +183,7 @@ async fn register(actions: &Actions, arn: &str, scope: &Scope) -> Result<(), Fai
     check_secret_output()?;
     if principals::all_principals(client).await?.iter().all(|principal| principal.arn != arn) {
         // The Region checks the limits before it looks for the service. So invalid ones create nothing.
-        if *scope != Scope::default()
+        if !scope.is_default()
             && let Err(error) = actions.call(scope.request(arn)).await
             && error.code() != Some(ErrorCode::NotFoundException.name())
         {
@@ -204,7 +202,7 @@ async fn register(actions: &Actions, arn: &str, scope: &Scope) -> Result<(), Fai
         )));
     }
     // The limits come first, so that the access key never has more.
-    if *scope != Scope::default() && !scope.is_in_force(scope_of(&scopes(actions).await?, arn)) {
+    if !scope.is_default() && !scope.is_in_force(scope_of(&scopes(actions).await?, arn)) {
         actions.call(scope.request(arn)).await?;
     }
     access_keys::create(client, actions.format, arn.to_owned(), false).await

@@ -304,10 +304,6 @@ fn recovery_key(check: &mut Check, key: Option<&v1::RecoveryKey>) -> String {
         check.add(list::NO_RECOVERY_KEY, detail);
         return String::new();
     };
-    if key.authority_replaced {
-        let detail = "a node was removed since the key was set, and could forge a snapshot for it";
-        check.add(list::RECOVERY_KEY_OUTDATED, detail);
-    }
     format!("{}, set at {}", key.fingerprint, date(key.set_at.as_ref()))
 }
 

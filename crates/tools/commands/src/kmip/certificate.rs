@@ -7,7 +7,7 @@ use keyward_authority::fingerprint;
 use keyward_client::Client;
 use keyward_proto::v1;
 use keyward_terminal::output::{Format, date, print_fields};
-use keyward_terminal::{Failure, NewFile, errln, fields, pem};
+use keyward_terminal::{Failure, NewFile, fields, pem};
 
 use crate::waiting;
 
@@ -97,11 +97,6 @@ impl CertificateCommand {
             AuthorityFingerprint = hex::encode(fingerprint(&it.authority_certificate))
         ];
         print_fields(format, &shown);
-        if it.exposed {
-            errln!(
-                "warning: somebody outside the Region may have its keys: run `keyward kmip certificate replace`"
-            );
-        }
         Ok(())
     }
 }

@@ -106,7 +106,8 @@ async fn switch_key(client: &Client, key: &Key, enabled: bool) -> Result<Option<
         let request = v1::UntagResourceRequest { key_id, tag_keys: vec![tag_key] };
         return client.call(request).await.map(|_| None).map_err(|error| error.to_string());
     }
-    if has_material {
+    // Disabling it again would take its tag away.
+    if has_material && !key.is(KeyState::Disabled) {
         all_regions::set_enabled(client, &key_id, false).await?;
     }
     if is_marked {

@@ -209,7 +209,11 @@ impl Maker {
         self.publish(Role::ALL.map(|role| self.advertised(role))).await
     }
 
-    pub async fn import(mut self, files: &[(KeyFile, bool)]) -> Result<(), Failure> {
+    pub async fn import(
+        mut self,
+        files: &[(KeyFile, bool)],
+        without: &[Region],
+    ) -> Result<(), Failure> {
         self.refuse(Key::is_blocked)?;
         for (file, _) in files {
             let holders = search(&self.client, &file.point.thumbprints()[0]).await?;
@@ -234,7 +238,7 @@ impl Maker {
             };
             if known.is_none_or(|it| it.is(KeyState::PendingImport)) {
                 if !std::mem::replace(&mut has_asked, true) {
-                    self.check_not_blocked_elsewhere(&key_id, files).await?;
+                    self.check_not_blocked_elsewhere(&key_id, files, without).await?;
                 }
                 let request =
                     crate::keys::import::wrap(&self.client, key_id.clone(), &file.material, None)
@@ -258,11 +262,12 @@ impl Maker {
         .await
     }
 
-    /// An import must not let a blocked machine unlock here. But it must work while another Region is lost.
+    /// An import must not let a blocked machine unlock here. It does not ask the Regions in `without`.
     async fn check_not_blocked_elsewhere(
         &self,
         key_id: &str,
         files: &[(KeyFile, bool)],
+        without: &[Region],
     ) -> Result<(), Failure> {
         let request = v1::GetKeyReplicationStatusRequest { key_id: key_id.to_owned() };
         let status = waiting(self.client.call(request)).await?;
@@ -271,13 +276,16 @@ impl Maker {
         };
         let linked =
             status.regions.into_iter().chain(status.other_links.unwrap_or_default().regions);
-        for place in linked.filter(|it| !it.endpoints.is_empty()) {
+        let is_asked = |region: &str| without.iter().all(|it| it.as_str() != region);
+        for place in linked.filter(|it| !it.endpoints.is_empty() && is_asked(&it.region)) {
             let (client, region) =
                 (region_client(&self.config, &place).map_err(Failure::new)?, place.region);
-            let names = search(&client, ALIAS_PREFIX).await.unwrap_or_else(|failure| {
-                errln!("warning: {region} may have blocked these keys: {}", failure.message());
-                BTreeMap::new()
-            });
+            let names = search(&client, ALIAS_PREFIX).await.map_err(|failure| {
+                failure.about(format!("{region} may have blocked these keys")).next(format!(
+                    "run this command again once {region} responds. If it is lost, and no stolen disk is \
+                     bound to these keys, pass --without-region {region}"
+                ))
+            })?;
             for (name, keys) in names {
                 if keys.iter().any(|it| it.is_blocked() && is_of_files(it)) {
                     return Err(Failure::new(format!("these keys are disabled in {region}, as '{name}'"))

@@ -6,6 +6,7 @@ use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::FoundKey;
 use keyward_client::Client;
 use keyward_model::KeyState;
+pub(super) use keyward_model::well_known::TANG_BLOCK_TAG as BLOCK_TAG;
 use keyward_proto::v1;
 use keyward_tang::{ALIAS_PREFIX, Name, Role};
 use keyward_terminal::output::print_list;
@@ -18,9 +19,6 @@ use crate::{Request, waiting};
 pub(super) const NAME_TAG: &str = "tang-name";
 /// The tag with the thumbprint of an imported key.
 pub(super) const IMPORT_TAG: &str = "tang-import";
-/// The tag of the keys that `tang disable` has blocked. The server's policy tests it, because a key without material
-/// cannot be disabled.
-pub(super) const BLOCK_TAG: &str = "tang-blocked";
 /// The length of a thumbprint with SHA-256.
 const THUMBPRINT_CHARS: usize = 43;
 

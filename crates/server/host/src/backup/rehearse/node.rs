@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use keyward_client::{Client, ClientConfig};
 use keyward_env::{Env, RealEnv};
-use keyward_node::{Config, Overrides, RunMode};
+use keyward_node::{Config, Overrides};
 use keyward_proto::v1;
 use keyward_terminal::{ConnectArgs, Failure, pem};
 use tokio::sync::oneshot;
@@ -42,7 +42,7 @@ pub async fn test_keys(
     })?;
     let (stop, is_stopping) = oneshot::channel::<()>();
     let until_dropped = async move { drop(is_stopping.await) };
-    let mut node = Box::pin(keyward_node::run(config, RunMode::Serve, until_dropped));
+    let mut node = Box::pin(keyward_node::run(config, until_dropped));
     let result = tokio::select! {
         failure = stopped => Err(failure),
         ended = &mut node => {
