@@ -19,7 +19,12 @@ from programs import program
 from support import TIMEOUT_SECONDS, reserve_ports, run, wait_until
 
 CONTROLLERS = "statefulset,deployment,replicaset,job,cronjob,disruption,serviceaccount,garbagecollector,pvc-protection"
-GROUPS = {"statefulsets": "apis/apps/v1", "jobs": "apis/batch/v1", "poddisruptionbudgets": "apis/policy/v1"}
+GROUPS = {
+    "statefulsets": "apis/apps/v1",
+    "jobs": "apis/batch/v1",
+    "cronjobs": "apis/batch/v1",
+    "poddisruptionbudgets": "apis/policy/v1",
+}
 
 
 class ControlPlane:

@@ -75,12 +75,11 @@ class Release:
         self.variables |= {f"KEYWARD_{name}": file for name, file in files.items()}
 
     def found(self):
-        """Runs the Job of the installation, without which the nodes wait."""
-        [job] = [
-            it["metadata"]["name"] for it in self.namespace.get("jobs")["items"] if "-found-" in it["metadata"]["name"]
-        ]
+        """Runs the Job without which the nodes wait."""
         wait_until(lambda: "keyward cluster found" in self.wait(NODES[0], status=503))
-        self.run_job(job)
+        if self.namespace.get("cronjobs", "keyward-found"):
+            self.namespace.kubectl("create", "job", "keyward-found", "--from=cronjob/keyward-found")
+        self.run_job("keyward-found")
 
     def unlock(self):
         self.keyward("root", "unlock", "localhost:7100", "--recovery-key=recovery.key")
@@ -275,6 +274,8 @@ def test_the_rendered_chart_is_applied_again_and_with_a_new_image(namespace, tmp
         (tmp_path / "all.yaml").write_text(rendered)
         namespace.kubectl("apply", "--filename", tmp_path / "all.yaml")
     assert namespace.pod(NODES[0])["spec"]["serviceAccountName"] == "keyward"
+    assert not [job for job in namespace.get("jobs")["items"] if "found" in job["metadata"]["name"]]
+    assert namespace.get("cronjobs", "keyward-found")["spec"]["suspend"]
 
 
 @pytest.mark.integration

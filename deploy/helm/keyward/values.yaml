@@ -25,8 +25,8 @@ image:
   pullSecrets: []       # names of Secrets
 
 bootstrap:
-  # Whether `helm install` founds a Region. With `helm template` or Argo CD, each run counts as an installation, so set
-  # this to false once yours exists. That restarts no pod.
+  # Whether the nodes may found a Region. `helm install` tells them to, unless existingSecret is set. Changing this
+  # restarts no pod.
   found: true
   # A Secret with bootstrap.secret, operator.pub and backup.pub, as `keyward cluster prepare` writes them.
   # Default: the chart generates them and their private keys, which needs `helm install` and not `helm template`.

@@ -1,4 +1,4 @@
-{{- /* Emptied nodes look like new ones. So they found a Region only when this Job of `helm install` tells them to. */}}
+{{- /* Emptied nodes look like new ones. So they found a Region only when this Job tells them to. */}}
 {{- define "keyward.foundJob" -}}
 {{- $endpoints := list }}
 {{- range until (int .Values.replicas) }}
@@ -27,11 +27,20 @@ template:
       {{- include "keyward.secretVolume" (list "bootstrap" (include "keyward.bootstrapSecret" .) "bootstrap.secret") | nindent 6 }}
 {{- end }}
 
-{{- if and .Release.IsInstall .Values.bootstrap.found }}
-{{- /* A Job cannot be changed, and `helm template` renders this each time. So another content gets another name. */}}
-{{- $hash := include "keyward.foundJob" . | sha256sum | trunc 8 }}
+{{- if and .Values.bootstrap.found .Values.bootstrap.existingSecret }}
+{{- /* For `helm template` and Argo CD, which need that Secret, each run is an installation. So a person starts the Job. */}}
+apiVersion: batch/v1
+kind: CronJob
+metadata: {{- include "keyward.metadata" (list . "-found") | nindent 2 }}
+spec:
+  suspend: true
+  # There is no such day, so resuming it starts nothing.
+  schedule: "0 0 31 2 *"
+  jobTemplate:
+    spec: {{- include "keyward.foundJob" . | nindent 6 }}
+{{- else if and .Values.bootstrap.found .Release.IsInstall }}
 apiVersion: batch/v1
 kind: Job
-metadata: {{- include "keyward.metadata" (list . (print "-found-" $hash)) | nindent 2 }}
+metadata: {{- include "keyward.metadata" (list . "-found") | nindent 2 }}
 spec: {{- include "keyward.foundJob" . | nindent 2 }}
 {{- end }}
