@@ -69,10 +69,8 @@ REFUSED = {
     # These are for roots of other kinds than `peers`.
     r"(backup|snapshot) restore (?!.*--recovery-key)": "no root could be opened",
 }
-# The risks that a walk enters without a flag.
 # These commands answer a theft, and leave risks that `cluster status --check` must report. No other command may leave one.
-# Known defect: after `secrets replace`, the documented restore fails until the Region has a new recovery key. So a
-# walk sets one first.
+# `secrets replace` fails until the Region has a new recovery key, so a walk sets one before it restores.
 LEAVES_RISKS = r"secrets replace|cluster remove \d+$"
 
 

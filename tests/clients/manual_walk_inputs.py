@@ -211,7 +211,6 @@ ALWAYS = [
     (r"--recovery-key recovery\.key( |$)", f"cp -p {RECOVERY_KEY} ."),
     (r"--recovery-key /media/safe/recovery\.key", f"cp -p {RECOVERY_KEY} /media/safe"),
     (r"recovery-key create /media/safe/recovery\.key", "rm -f /media/safe/recovery.key"),
-    (r"KEYWARD_CERT=app\.pem", f"keyward principal enable {IAM}:user/app"),
 ]
 
 

@@ -21,7 +21,7 @@ from support import ACCOUNT, OTHER_REGION, REGION, ROOT, TIMEOUT_SECONDS, Region
 OPEN_TO_BACKUP = {
     *["SaveSnapshot", "RecordBackup", "CheckLastBackup", "GetAuditHeads", "QueryAuditTrail", "VerifyAuditTrail"],
     *["RenewCertificate", "GetCaCertificate", "ReadChanges", "ConfirmBackup", "RecordRetention", "SignAuditHeads"],
-    *["ReportStore", "CheckStore"],
+    *["ReportStore", "CheckStore", "ReportStoredTrails", "ServeStoredTrails"],
 }
 
 

@@ -8,7 +8,6 @@ import json
 import os
 import shutil
 import stat
-import subprocess
 import types
 
 import pytest
@@ -93,11 +92,7 @@ def lost(site):
         operator(f"principal create {IAM}:user/admin --kind administrator --kind user --out admin")
         admin = operator.person("admin")
         ciphertexts = [encrypt(admin)]
-        warnings = [operator.run("snapshot save without.snapshot").stderr]
-        piped = subprocess.run(
-            [site.binary, "snapshot", "save"], env=operator.env, cwd=site.data, capture_output=True, check=True
-        )
-        warnings.append(piped.stderr.decode())
+        operator("snapshot save without.snapshot")
         operator("cluster rotate-domain-key")
         fingerprint = operator("recovery-key create whole.key")["Fingerprint"]
         shown = [operator("recovery-key set whole.key.pub")]
@@ -194,8 +189,7 @@ def test_the_key_alone_verifies_a_snapshot(site, lost):
     assert (inspected["RecoveryKey"], inspected["Signed"]) == (lost.fingerprint, "by this Region's authority")
 
 
-def test_the_region_shows_its_key_and_warns_without_one(lost):
-    assert all("has no recovery key" in one and "recovery-key create" in one for one in lost.warnings)
+def test_the_region_shows_its_key(lost):
     first, again = lost.shown
     assert (first["Fingerprint"], first["AuthorityReplaced"]) == (lost.fingerprint, False)
     assert again == {**first, "AuthorityReplaced": True}

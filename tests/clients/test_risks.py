@@ -141,7 +141,7 @@ def test_a_founding_alone_registers_the_prepared_keys(site):
     machine("recovery-key pin keys/recovery.key")
     with tempfile.TemporaryDirectory(dir="/dev/shm") as store:
         assert machine(f"backup run --to {store} --cert backup.pem --key keys/backup.key")["RecoveryKey"]
-    assert machine("backup status")["RuleEnabled"]
+    assert json.loads(machine.run("backup status").stdout)["RuleEnabled"]
 
 
 def test_a_snapshot_that_no_recovery_key_opens_is_a_failure_unless_that_is_accepted(site):

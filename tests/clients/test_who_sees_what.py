@@ -340,6 +340,17 @@ def test_auditors_get_what_a_link_brings_and_what_limits_their_account(binary):
         assert "SynchronizeIdentity" in by_api("keyward", "LookupEvents", {"EventName": "keyward:SynchronizeIdentity"})
 
 
+def test_shares_show_their_opener_only_to_the_account_of_their_seal(binary):
+    with Regions(binary, names=[REGION]) as regions:
+        site, third = Site(regions, REGION), "777788889999"
+        for account in [OTHER_ACCOUNT, third]:
+            site(f"user create plain --account {account}")
+        site(f"break-glass seal --shares 2 --threshold 2 --out shares --account {OTHER_ACCOUNT}")
+        site.new_user()(f"break-glass open shares/share-1 shares/share-2 --reason test --account {third}")
+        found = "audit events --output json --event OpenBreakGlass --account"
+        assert site.run(found, OTHER_ACCOUNT).stdout and not site.run(found, third).stdout
+
+
 def test_a_filter_that_was_not_understood_is_an_error_everywhere(world):
     admin, operator = world.people["admin"], world.site
     for principal in [f"{IAM}:user/*", f"{IAM}:group/team", f"{IAM}:usr/dev", f"{IAM}:user/", f"{IAM}:root"]:

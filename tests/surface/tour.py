@@ -415,6 +415,7 @@ def records(k: Shell, key: str, config: pathlib.Path) -> None:
         backup status
         backup rule lift --keys-may-be-lost --reason tour
         backup list --from store
+        backup search --from store --event CreateKey --limit 1
         backup verify --from store
         backup fetch --from store --snapshot fetched.snapshot --audit fetched
         backup rehearse --from store --recovery-key recovery.key

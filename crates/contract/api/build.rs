@@ -512,13 +512,14 @@ impl Generator {
                 }
                 writeln!(
                     rpcs,
-                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {}, approval: &[{}], subject: {} rehearsal: {} reach: {} }},",
+                    "Rpc {{ service: {:?}, name: {:?}, access: Access::{}, changes: {}, without_lease: {}, backup: {}, polled: {}, approval: &[{}], subject: {} rehearsal: {} reach: {} }},",
                     service.name(),
                     method.name(),
                     enum_values(&rpc, "access")[0],
                     flag("changes"),
                     flag("without_lease"),
                     flag("backup"),
+                    flag("polled"),
                     declared("approval", flag("changes"), "Never")?,
                     declared("subject", can_be_guarded, "Unguarded")?,
                     declared("rehearsal", flag("changes") || flag("backup"), "Served")?,

@@ -58,6 +58,22 @@ impl Client {
         self.once(request, send::<R>).await
     }
 
+    /// Like [`Self::call_once`]. The call's audit record has `remark` at the start of its `userAgent`.
+    pub async fn call_once_with_remark<R: Unary>(
+        &self,
+        request: R,
+        remark: &str,
+    ) -> Result<R::Response, DetailedError> {
+        let send = |channel, mut request: Request<R>| {
+            // A header cannot have control characters.
+            if let Ok(remark) = remark.parse() {
+                request.metadata_mut().insert("user-agent", remark);
+            }
+            send(channel, request)
+        };
+        self.once(request, send).await
+    }
+
     /// Like [`Self::call_action`], with the types of the action.
     pub async fn act<A: Call>(
         &self,

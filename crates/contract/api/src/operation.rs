@@ -22,6 +22,8 @@ pub struct Rpc {
     pub without_lease: bool,
     /// Whether a backup identity may call the RPC. It may call no other.
     pub backup: bool,
+    /// Whether a backup job calls it all the time, so that most of those calls get no record.
+    pub polled: bool,
     /// When the two-person rule guards the RPC.
     pub approval: &'static [Approval],
     /// What it changes, if the two-person rule can guard it.

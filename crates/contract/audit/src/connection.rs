@@ -64,7 +64,7 @@ pub struct Actor {
     pub payer: AccountId,
     /// Whether this is a web identity, or a session that derives from one.
     pub has_token: bool,
-    /// `,"certificateSerial":"..."`. Empty for an access key.
+    /// `,"certificateSerial":"..."`, and the fingerprint. Empty for an access key.
     pub(crate) serial: Box<[u8]>,
     /// `{"type":...}`.
     identity: Box<[u8]>,
@@ -191,6 +191,17 @@ impl Actor {
             has_token: true,
             ..Self::from_parts(role, None, Box::default())
         }
+    }
+
+    /// Adds the SHA-256 of the certificate.
+    #[must_use]
+    pub fn with_fingerprint(self, fingerprint: &[u8; 32]) -> Self {
+        let mut serial = self.serial.into_vec();
+        json::name(&mut serial, "certificateFingerprint");
+        serial.push(b'"');
+        json::hex(&mut serial, fingerprint);
+        serial.push(b'"');
+        Self { serial: serial.into(), ..self }
     }
 
     /// Sets [`Self::payer`].

@@ -1,7 +1,8 @@
 //! Compressed segments that a backup makes from queried records. They have the format of a node's
 //! own, so queries and verification read them like those.
 
-use std::io::{self, BufRead, BufReader, Read, Write};
+use std::io::{self, Read, Write};
+use std::ops::Range;
 
 use flate2::Compression;
 use flate2::read::MultiGzDecoder;
@@ -16,7 +17,6 @@ const FULL_BYTES: u64 = 32 << 20;
 
 /// A segment in memory.
 pub struct SegmentCopy {
-    first: u64,
     bytes: u64,
     encoder: GzEncoder<Vec<u8>>,
 }
@@ -27,7 +27,7 @@ impl SegmentCopy {
         let first = previous.sequence.saturating_add(1);
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder.write_all(&segment::header(node, first, previous.hash))?;
-        Ok(Self { first, bytes: 0, encoder })
+        Ok(Self { bytes: 0, encoder })
     }
 
     /// Appends a record, which is given without its line break.
@@ -43,9 +43,9 @@ impl SegmentCopy {
         self.bytes >= FULL_BYTES
     }
 
-    /// Returns the name and the content of the file.
-    pub fn finish(self) -> io::Result<(String, Vec<u8>)> {
-        Ok((Self::name(self.first), self.encoder.finish()?))
+    /// Returns the content of the file.
+    pub fn finish(self) -> io::Result<Vec<u8>> {
+        self.encoder.finish()
     }
 
     /// Returns the name of the file that begins with the record `first`.
@@ -61,23 +61,54 @@ impl SegmentCopy {
             .pop()
             .filter(|first| Self::name(*first) == name)
     }
+}
 
-    /// Returns the latest [time](crate::event_time) of a file's records, unless the file is damaged.
+/// The records of a copy, in memory.
+pub struct CopyContent {
+    text: Vec<u8>,
+    /// The intact records in ascending order: the sequence number and the place of each.
+    records: Vec<(u64, Range<usize>)>,
+    /// The chain hash of the record before the file.
+    pub previous: ChainHash,
+    /// Whether the file has nothing but a header and intact records.
+    pub is_intact: bool,
+}
+
+impl CopyContent {
+    /// Decompresses a file. Of a damaged one, it keeps what can be read.
     #[must_use]
-    pub fn latest_time_in(file: &[u8]) -> Option<String> {
-        let mut lines = BufReader::new(MultiGzDecoder::new(file).take(2 * FULL_BYTES)).lines();
-        lines.try_fold(None, |latest, line| {
-            Some(crate::event_time(&line.ok()?).map(str::to_owned).max(latest))
-        })?
+    pub fn new(file: &[u8]) -> Self {
+        let (mut decoder, mut text) = (MultiGzDecoder::new(file).take(2 * FULL_BYTES), Vec::new());
+        let is_whole = decoder.read_to_end(&mut text).is_ok() && decoder.limit() > 0;
+        let (mut records, mut header, mut start) = (Vec::new(), None, 0);
+        let mut is_intact = is_whole && text.ends_with(b"\n");
+        for end in memchr::memchr_iter(b'\n', &text) {
+            let line = std::mem::replace(&mut start, end + 1)..end;
+            if line.start == 0 {
+                header = segment::parse_header(&text[line]);
+                continue;
+            }
+            let follows = |sequence: &u64| records.last().is_none_or(|(last, _)| last < sequence);
+            match segment::check_line(&text[line.clone()]).ok().filter(follows) {
+                Some(sequence) => records.push((sequence, line)),
+                None => is_intact = false,
+            }
+        }
+        let previous = header.map(|it| it.previous).unwrap_or_default();
+        Self { text, records, previous, is_intact: is_intact && header.is_some() }
     }
 
-    /// Returns the last record of a file, unless the file is damaged.
+    /// Returns the records with these sequence numbers, each without its line break.
+    pub fn records(&self, sequences: Range<u64>) -> impl DoubleEndedIterator<Item = (u64, &[u8])> {
+        let place = |sequence| self.records.partition_point(|(own, _)| *own < sequence);
+        let found = self.records.get(place(sequences.start)..place(sequences.end));
+        (found.unwrap_or_default().iter()).map(|(sequence, at)| (*sequence, &self.text[at.clone()]))
+    }
+
+    /// Returns the last record, unless the file is damaged.
     #[must_use]
-    pub fn last_in(file: &[u8]) -> Option<ChainHead> {
-        let mut decoder = BufReader::new(MultiGzDecoder::new(file).take(2 * FULL_BYTES));
-        let last = (&mut decoder).split(b'\n').try_fold(Vec::new(), |_, line| line).ok()?;
-        let sequence = segment::check_line(&last).ok()?;
-        (decoder.get_ref().limit() > 0)
-            .then(|| ChainHead { sequence, hash: ChainHash::stated_in(&last) })
+    pub fn last(&self) -> Option<ChainHead> {
+        let (sequence, line) = self.records(0..u64::MAX).next_back().filter(|_| self.is_intact)?;
+        Some(ChainHead { sequence, hash: ChainHash::stated_in(line) })
     }
 }

@@ -192,22 +192,53 @@ struct FilterParameters<'a> {
 }
 
 /// A filter whose times are also available in the text format of records.
-struct CompiledFilter {
+pub struct CompiledFilter {
     criteria: Filter,
     since: Option<String>,
     until: Option<String>,
     /// Texts that every matching line has. Looking for them is much cheaper than parsing.
     needles: Vec<Finder<'static>>,
+    /// Whether only sequence numbers select, as for a copy. No line needs to be parsed then.
+    is_range: bool,
 }
 
 impl CompiledFilter {
-    fn new(filter: Filter) -> Self {
+    /// Prepares a filter for many records.
+    #[must_use]
+    pub fn new(filter: Filter) -> Self {
         // All times in records have the same format, in which the order of the texts is the order
         // of the times.
         let text = |time: Option<Timestamp>| time.map(json::iso_8601_text);
         let (since, until) = (text(filter.since), text(filter.until));
         let needles = wanted_names(&filter).map(|text| Finder::new(text).into_owned()).collect();
-        Self { criteria: filter, since, until, needles }
+        let is_range = filter.token.is_empty()
+            && matches!(
+                filter,
+                Filter {
+                    sequences: Some(_),
+                    since: None,
+                    until: None,
+                    principal: None,
+                    key: None,
+                    name: None,
+                    error: None,
+                    outcome: None,
+                    limit: _,
+                    order: _,
+                    token: _,
+                    account: _,
+                }
+            );
+        Self { criteria: filter, since, until, needles, is_range }
+    }
+
+    /// Returns the line of a record, if it matches. Fails if it is no record although its checksum matches.
+    pub fn select<'a>(&self, sequence: u64, line: &'a [u8]) -> Result<Option<&'a str>, DamageKind> {
+        if !self.includes(sequence) || !self.may_match(line) {
+            return Ok(None);
+        }
+        let line = std::str::from_utf8(line).map_err(|_| DamageKind::Format)?;
+        Ok((self.is_range || self.matches(line).ok_or(DamageKind::Format)?).then_some(line))
     }
 
     fn may_match(&self, line: &[u8]) -> bool {
@@ -449,6 +480,16 @@ pub struct TrailReader {
     ring_start: Option<u64>,
     scanner: Option<SegmentScanner>,
     reverse: Option<ReverseSegment>,
+    /// See [`Self::starting_at`].
+    start: Option<Bookmark>,
+}
+
+/// Where a record begins in its segment.
+#[derive(Clone, Copy, Debug)]
+pub struct Bookmark {
+    /// The record's sequence number.
+    pub sequence: u64,
+    pub(crate) offset: u64,
 }
 
 /// A segment that is read from its end.
@@ -513,7 +554,21 @@ impl TrailReader {
             filter: CompiledFilter::new(filter),
             scanner: None,
             reverse: None,
+            start: None,
         }
+    }
+
+    /// Lets a search from the oldest record on skip what precedes a bookmark in its first segment.
+    #[must_use]
+    pub fn starting_at(self, start: Option<Bookmark>) -> Self {
+        Self { start, ..self }
+    }
+
+    /// Returns the place of the next record, unless the reader has left the segments.
+    #[must_use]
+    pub fn bookmark(&self) -> Option<Bookmark> {
+        let scanner = self.scanner.as_ref().filter(|it| it.path() != ring::path(&self.dir))?;
+        scanner.bookmark()
     }
 
     fn next_forwards(&mut self) -> Result<Option<TrailEntry>, ReadError> {
@@ -521,8 +576,15 @@ impl TrailReader {
             let Some(scanner) = &mut self.scanner else {
                 let Some((first, next)) = self.segments.pop_front() else { return Ok(None) };
                 self.scanner = open_segment(&*self.files, &self.dir, first, next)?;
+                if let Some((scanner, start)) = self.scanner.as_mut().zip(self.start.take()) {
+                    scanner.go_to(start);
+                }
                 continue;
             };
+            let end = self.filter.criteria.sequences.as_ref().filter(|_| self.filter.is_range);
+            if scanner.bookmark().zip(end).is_some_and(|(at, range)| at.sequence >= range.end) {
+                return Ok(None);
+            }
             let item = scanner.next(false);
             match item.map_err(|error| ReadError::file("read", scanner.path().to_owned())(error))? {
                 ScanItem::Record(sequence) => {
@@ -623,13 +685,9 @@ fn filter_record(
     line: &[u8],
     (file, offset): (&Path, u64),
 ) -> Result<Option<TrailEntry>, ReadError> {
-    if !filter.includes(sequence) || !filter.may_match(line) {
-        return Ok(None);
-    }
-    let not_a_record = || Damage { file: file.to_owned(), offset, kind: DamageKind::Format };
-    let line = std::str::from_utf8(line).map_err(|_| not_a_record())?;
-    let matches = filter.matches(line).ok_or_else(not_a_record)?;
-    Ok(matches.then(|| TrailEntry { sequence, line: line.to_owned() }))
+    let selected = filter.select(sequence, line);
+    let selected = selected.map_err(|kind| Damage { file: file.to_owned(), offset, kind })?;
+    Ok(selected.map(|line| TrailEntry { sequence, line: line.to_owned() }))
 }
 
 /// Follows the trail in a directory. Returns the records after the sequence number `after`, or only

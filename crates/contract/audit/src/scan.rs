@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use crate::error::Damage;
 use crate::files::SegmentFile;
+use crate::read::Bookmark;
 use crate::segment::{DamageKind, LineItem, LineReader, check_line, parse_header};
 
 /// A result of [`SegmentScanner::next`].
@@ -83,6 +84,16 @@ impl SegmentScanner {
     /// Returns the expected sequence number of the next record.
     pub fn expected(&self) -> u64 {
         self.expected
+    }
+
+    /// Returns the place of the next record, unless the scanner is in damaged data.
+    pub(crate) fn bookmark(&self) -> Option<Bookmark> {
+        (!self.damage_reported).then(|| Bookmark { sequence: self.expected, offset: self.offset() })
+    }
+
+    /// Continues at a bookmark of this segment.
+    pub(crate) fn go_to(&mut self, Bookmark { sequence, offset }: Bookmark) {
+        (self.lines, self.expected) = (LineReader::new(self.file(), offset), sequence);
     }
 
     /// Continues in a reopened file. After a failure, another file with the same records at the

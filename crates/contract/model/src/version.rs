@@ -66,6 +66,8 @@ impl RegionVersion {
     pub const PEER_ROOTS: Self = Self(19);
     /// The Region records who has accepted each risk.
     pub const RISKS: Self = Self(19);
+    /// The Region knows how far each audit trail is in a backup store, and searches it through the job.
+    pub const STORED_TRAILS: Self = Self(19);
     /// An outside authority certifies only the principals that were created for one.
     pub const OUTSIDE_PRINCIPALS: Self = Self(19);
     /// The oldest version at which a Region serves calls. Only the code that reads and replays stored

@@ -43,6 +43,8 @@ pub enum PeerIdentity {
 pub struct CertifiedPrincipal {
     /// The principal.
     pub principal: PrincipalArn,
+    /// The SHA-256 of the certificate.
+    pub fingerprint: [u8; 32],
     /// The certificate's serial number.
     pub serial: Vec<u8>,
     /// When the certificate became valid.
@@ -261,6 +263,7 @@ impl Terminator {
                     Timestamp(certificate.validity().not_before.timestamp().saturating_mul(1000));
                 PeerIdentity::Principal(CertifiedPrincipal {
                     principal,
+                    fingerprint: keyward_authority::fingerprint(leaf),
                     serial,
                     not_before,
                     not_after,

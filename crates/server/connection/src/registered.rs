@@ -74,6 +74,7 @@ pub(crate) fn client_of(
     let is_expired = match (state.as_ref().and_then(|it| it.kmip_client_with(&own)), &node) {
         (Some((client, certificate)), Some(node)) if node.wall_now() < certificate.not_after => {
             return Ok(CertifiedPrincipal {
+                fingerprint: keyward_authority::fingerprint(der),
                 principal: client.arn.clone(),
                 serial: own.to_vec(),
                 not_before: Timestamp(0),

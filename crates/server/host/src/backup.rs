@@ -14,7 +14,9 @@ mod verify;
 
 use clap::{Args, Subcommand};
 use keyward_backup::store::{S3Options, Store};
+use keyward_backup::trails::search::StoredTrails;
 use keyward_backup::{open, rule, run};
+use keyward_commands::audit::query::{SearchArgs, Target, search};
 use keyward_terminal::output::errln;
 use keyward_terminal::{ConnectArgs, Failure};
 
@@ -32,6 +34,15 @@ The exit status is 0 only if everything was stored. If a node is down, the rest 
     /// List the snapshots and audit trails in a store. Only `verify` finds missing or damaged objects
     #[command(after_help = "Example:\n  keyward backup list --from /mnt/backups/eu-west-1")]
     List(StoreArgs),
+    /// Search the audit trails of all present and former nodes in a store. Needs no Region
+    #[command(after_help = "Example:
+  keyward backup search --from /mnt/backups/eu-west-1 --event Decrypt --since 2026-11-01 --until 2026-11-02")]
+    Search {
+        #[command(flatten)]
+        search: Box<SearchArgs>,
+        #[command(flatten)]
+        store: StoreArgs,
+    },
     /// Check the snapshots and audit trails in a store. Needs no Region
     #[command(after_help = "Examples:
   keyward backup verify --from /mnt/backups/eu-west-1 --ca ca.pem
@@ -40,7 +51,7 @@ The exit status is 0 only if everything was stored. If a node is down, the rest 
     /// Copy a snapshot or the audit trails out of a store. Needs no Region
     #[command(after_help = "Examples:
   keyward backup fetch --from /mnt/backups/eu-west-1 --snapshot newest.snapshot
-  keyward backup fetch --from /mnt/backups/eu-west-1 --audit trails && keyward audit query --directory trails/node-1")]
+  keyward backup fetch --from /mnt/backups/eu-west-1 --audit trails && keyward audit query --directory trails")]
     Fetch(contents::FetchArgs),
     /// Prove that a store restores, and that every key in it works. Touches no Region
     #[command(after_help = "Examples:
@@ -130,6 +141,10 @@ pub async fn backup(connect: &ConnectArgs, command: BackupCommand) -> Result<(),
         }
         BackupCommand::Rule(command) => rule::set(connect, command).await,
         BackupCommand::List(store) => contents::list(connect, &store).await,
+        BackupCommand::Search { search: args, store } => {
+            let trails = StoredTrails::new(store.open(connect)?, false);
+            search(connect, Target::Trails(&trails), *args).await
+        }
         BackupCommand::Verify(args) => verify::verify(connect, &args).await,
         BackupCommand::Fetch(args) => contents::fetch(connect, &args).await,
         BackupCommand::Rehearse(args) => Box::pin(rehearse::rehearse(connect, &args)).await,

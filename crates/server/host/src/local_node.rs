@@ -1,7 +1,10 @@
-//! Reads a node's configuration for the commands that are ordinary clients.
+//! Reads a node's configuration, and a backup store, for the commands that are ordinary clients.
 
 use std::path::Path;
 
+use keyward_backup::store::Store;
+use keyward_backup::trails::search::StoredTrails;
+use keyward_commands::audit::sources::TrailSource;
 use keyward_commands::{LocalNode, NodeSettings};
 use keyward_node::{Config, Overrides};
 use keyward_terminal::Failure;
@@ -16,5 +19,9 @@ impl LocalNode for ThisMachine {
             audit_directory: config.audit_directory(),
             observe: config.observe.listen,
         })
+    }
+
+    fn stored_trails(&self, directory: &Path) -> Result<Box<dyn TrailSource>, Failure> {
+        Ok(Box::new(StoredTrails::new(Store::in_directory(directory)?, false)))
     }
 }

@@ -8,6 +8,10 @@ const HELP: &[(&str, &str)] = &[
         "1 while this node cannot write its audit trail, and serves no calls",
     ),
     ("keyward_audit_summarized_calls_total", "Calls that have only a count in an audit summary"),
+    (
+        "keyward_audit_unstored_seconds",
+        "The age of this node's oldest committed audit record that is in no backup; 0 if there is none",
+    ),
     ("keyward_audit_throttled_calls_total", "Calls throttled by their account's audit budget"),
     ("keyward_authentication_failures_total", "Calls whose caller was not accepted, by reason"),
     (

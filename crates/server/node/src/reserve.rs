@@ -74,6 +74,15 @@ pub(crate) fn segment_bytes(config: &Config) -> u64 {
     config.audit.segment_bytes.min(short.map_or(u64::MAX, |space| (space.free / 8).max(1 << 20)))
 }
 
+/// Returns how many bytes the audit trail's disk lacks to be clear of its reserve. Blocks.
+pub(crate) fn shortage(config: &Config) -> u64 {
+    Space::of(&config.audit_directory(), config).map_or(0, |space| {
+        // A removal takes a few seconds, in which the node can begin further segments.
+        let margin = (space.reserve / 2).max(config.audit.segment_bytes.min(space.reserve));
+        space.reserve.saturating_add(margin).saturating_sub(space.free)
+    })
+}
+
 /// Allocates or frees ballast. Returns whether only the reserve is left of the audit trail's disk. Blocks.
 pub(crate) fn maintain(config: &Config) -> bool {
     for (space, directory) in disks(config) {

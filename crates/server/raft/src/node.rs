@@ -621,22 +621,23 @@ impl<E: NodeEnv> Node<E> {
         }
         let is_announcement =
             envelope.author.is_some() && matches!(envelope.command, Command::ChangeNothing { .. });
-        let unfenced = matches!(envelope.command, Command::CommitAuditHead(_))
-            || is_announcement
-            || on(Bug::NoFence)
-            || (on(Bug::RotationInOneStep)
-                && matches!(envelope.command, Command::IntroduceMaterial { .. }))
-            || (on(Bug::AccessNotFenced)
-                && matches!(
-                    envelope.command,
-                    Command::PutKeyPolicy { .. }
-                        | Command::ChangeEntity { .. }
-                        | Command::CreateGrant { .. }
-                        | Command::DeleteGrant { .. }
-                        | Command::CreateSession { .. }
-                        | Command::SetAccessKeyActive { .. }
-                        | Command::DeleteAccessKey { .. }
-                ));
+        let unfenced =
+            matches!(envelope.command, Command::CommitAuditHead(_) | Command::NoteStoredTrails(_))
+                || is_announcement
+                || on(Bug::NoFence)
+                || (on(Bug::RotationInOneStep)
+                    && matches!(envelope.command, Command::IntroduceMaterial { .. }))
+                || (on(Bug::AccessNotFenced)
+                    && matches!(
+                        envelope.command,
+                        Command::PutKeyPolicy { .. }
+                            | Command::ChangeEntity { .. }
+                            | Command::CreateGrant { .. }
+                            | Command::DeleteGrant { .. }
+                            | Command::CreateSession { .. }
+                            | Command::SetAccessKeyActive { .. }
+                            | Command::DeleteAccessKey { .. }
+                    ));
         let write = self.raft.client_write(self.as_writer(envelope));
         let written = match self.env.timeout(timeout, write).await {
             None => return Err(ProposeError::Unknown),

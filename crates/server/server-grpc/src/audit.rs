@@ -3,7 +3,8 @@
 use keyward_audit::{Filter, Order, TokenFilter};
 use keyward_model::{KmsError, Timestamp};
 use keyward_proto::v1;
-use keyward_service::{OperatorCall, Pruning};
+use keyward_service::{HistoryPage, OperatorCall, Pruning, StoreAnswer};
+use keyward_state::StoredTrail;
 
 use crate::adapters::{Handled, Handlers};
 
@@ -30,8 +31,13 @@ fn filter(request: v1::QueryAuditTrailRequest) -> Result<Filter, KmsError> {
 }
 
 impl Handlers {
-    pub async fn get_audit_heads(&self, call: OperatorCall) -> Handled<v1::GetAuditHeadsResponse> {
-        let chains = self.kms.trails.audit_heads(call).await?;
+    pub async fn get_audit_heads(
+        &self,
+        call: OperatorCall,
+        r: &v1::GetAuditHeadsRequest,
+    ) -> Handled<v1::GetAuditHeadsResponse> {
+        let mut chains = self.kms.trails.audit_heads(call).await?;
+        chains.retain(|node, _| !r.members_only || self.kms.node().has_member(*node));
         let chains = chains.into_iter().map(|(node, chain)| {
             let heads = chain
                 .committed
@@ -55,7 +61,14 @@ impl Handlers {
         call: OperatorCall,
         r: &v1::QueryAuditTrailRequest,
     ) -> Handled<v1::QueryAuditTrailResponse> {
-        let page = self.kms.trails.query_audit_trail(call, r.node_id, filter(r.clone())?).await?;
+        let (trails, filter) = (&self.kms.trails, filter(r.clone())?);
+        let HistoryPage { page, gaps } = match r.whole_history {
+            true => trails.query_audit_history(call, r.node_id, filter).await?,
+            false => HistoryPage {
+                page: trails.query_audit_trail(call, r.node_id, filter).await?,
+                gaps: Vec::new(),
+            },
+        };
         let records = page
             .records
             .into_iter()
@@ -65,7 +78,36 @@ impl Handlers {
             records: records.collect(),
             damage: page.damage,
             remaining,
+            not_covered: gaps.iter().map(|gap| serde_json::json!(gap).to_string()).collect(),
+            relayed: r.node_id != self.kms.node().id(),
         })
+    }
+
+    pub async fn report_stored_trails(
+        &self,
+        call: OperatorCall,
+        r: &v1::ReportStoredTrailsRequest,
+    ) -> Handled {
+        let reports = r.trails.iter().map(|it| StoredTrail {
+            node: it.node_id,
+            sequence: it.sequence,
+            time: Timestamp(it.time_ms),
+        });
+        self.kms.trails.report_stored_trails(call, reports.collect()).await
+    }
+
+    pub async fn serve_stored_trails(
+        &self,
+        call: OperatorCall,
+        r: &v1::ServeStoredTrailsRequest,
+    ) -> Handled<v1::ServeStoredTrailsResponse> {
+        let answer = r.search_id.map(|id| StoreAnswer {
+            id,
+            bytes: r.answer.clone(),
+            continues: r.continues,
+        });
+        let (search_id, query) = self.kms.trails.serve_stored_trails(call, answer).await?.unzip();
+        Ok(v1::ServeStoredTrailsResponse { search_id, query: query.unwrap_or_default() })
     }
 
     pub async fn prune_audit_trail(

@@ -42,12 +42,15 @@ impl Peer {
         let caller = match info.identity.clone() {
             PeerIdentity::Principal(CertifiedPrincipal {
                 principal,
+                fingerprint,
                 serial,
                 not_before,
                 not_after,
                 issuer,
             }) => Some(Arc::new(
-                Caller::new(principal, serial, not_after, issuer).valid_from(not_before),
+                Caller::new(principal, serial, not_after, issuer)
+                    .valid_from(not_before)
+                    .with_fingerprint(&fingerprint),
             )),
             _ => None,
         };

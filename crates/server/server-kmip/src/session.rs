@@ -84,7 +84,10 @@ impl Session {
         Some(Self {
             kms,
             pipeline,
-            caller: Arc::new(Caller::new(it.principal, it.serial, it.not_after, it.issuer)),
+            caller: Arc::new(
+                Caller::new(it.principal, it.serial, it.not_after, it.issuer)
+                    .with_fingerprint(&it.fingerprint),
+            ),
             client: peer.origin.client(Some("KMIP")),
             key,
             version: Version::LATEST,

@@ -159,7 +159,7 @@ impl<E: NodeEnv> Faults<E> {
             expires: Timestamp(added.0 + i64::from(seconds) * 1000),
         });
         self.host.change(call.deadline, Command::AddFaultRule(Arc::clone(&rule))).await?;
-        *call.issued.lock() = Some(("faultRuleId", rule.id.clone()));
+        *call.issued.lock() = vec![("faultRuleId", rule.id.clone())];
         Ok(rule)
     }
 

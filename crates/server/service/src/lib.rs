@@ -105,6 +105,7 @@ pub use links::{Decision, LinkInfo, PeerBundle, RegionDelays, RegionLinks, Regio
 pub use messages::DiskSpace;
 pub use messages::NodeFaults;
 pub use messages::Pruning;
+pub use messages::StoreAnswer;
 pub use messages::roots::{RootCommand, RootInfo, RootResponse, RootShare, ShareState};
 pub use multiplex::{Multiplex, STREAM_CALLS_MAX, StreamCall};
 pub use pipeline::failed_authentication::AUTHENTICATION_FAILURES;
@@ -119,4 +120,5 @@ pub use resolve::node_hosts;
 pub use secrets::report::{ExposedSecret, OpenStep, ReplacementStatus};
 pub use secrets::{AwaitedSnapshot, Secrets};
 pub use trails::Trails;
+pub use trails::history::HistoryPage;
 pub use usage::Usage;

@@ -271,6 +271,30 @@ pub(crate) enum TrailRequest {
         account: AccountId,
         continues: bool,
     },
+    /// Concerns the trails in a backup store. Only the leader gets it.
+    Store(#[serde(with = "keyward_state::codec::Requires::<19>")] StoreRequest),
+}
+
+/// What the leader passes between nodes and backup jobs. Serialized by position.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) enum StoreRequest {
+    /// A job has stored the trails this far.
+    Report(Vec<keyward_state::StoredTrail>),
+    /// A search, as JSON, for an account or else an operator.
+    Ask(Option<AccountId>, Vec<u8>),
+    /// A job asks for the next search.
+    Serve(Option<StoreAnswer>),
+}
+
+/// Bytes of a job's answer to a search.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct StoreAnswer {
+    /// The search.
+    pub id: u64,
+    /// The next bytes.
+    pub bytes: Vec<u8>,
+    /// Whether further bytes follow.
+    pub continues: bool,
 }
 
 /// Which audit records may be removed.
@@ -288,6 +312,8 @@ pub(crate) enum TrailResponse {
     Page(RecordPage),
     Verified(Box<Verification>),
     Pruned(#[serde(with = "keyward_state::codec::Requires::<12>")] Option<u64>),
+    /// The id of a search, with its query or its answer.
+    Store(#[serde(with = "keyward_state::codec::Requires::<19>")] Option<(u64, Vec<u8>)>),
 }
 
 /// The part of [`RegionsStatus`] that only the leader knows, for one link. [`LinkStatus`] explains

@@ -3,8 +3,11 @@
 mod authors;
 pub(crate) mod commits;
 pub(crate) mod events;
+pub(crate) mod history;
+mod polls;
 pub(crate) mod queries;
 mod removal;
+mod store;
 
 use std::sync::Arc;
 
@@ -29,6 +32,8 @@ pub struct Trails<E: NodeEnv> {
     chain: Mutex<Option<ChainProgress>>,
     recorded_changes: Mutex<RecordedChanges>,
     authors: Mutex<authors::RecordedAuthors>,
+    desk: store::StoreDesk,
+    pub(crate) polls: polls::Polls,
 }
 
 impl<E: NodeEnv> Trails<E> {
@@ -52,6 +57,8 @@ impl<E: NodeEnv> Trails<E> {
             verifications: Default::default(),
             chain: Mutex::default(),
             authors: Mutex::default(),
+            desk: Default::default(),
+            polls: Default::default(),
             recorded_changes: Mutex::new(RecordedChanges::at_start(&host.node)),
         })
     }

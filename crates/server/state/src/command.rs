@@ -811,6 +811,10 @@ pub enum Command {
         /// The memory.
         bytes: u64,
     },
+    /// Notes how far a backup job has stored the trails.
+    NoteStoredTrails(
+        #[serde(with = "crate::codec::Requires::<19>")] Vec<crate::records::StoredTrail>,
+    ),
 }
 
 impl Command {

@@ -1,10 +1,11 @@
 //! Queries in pages, each of which takes bounded memory and time.
 
+use std::collections::VecDeque;
 use std::ops::Range;
 use std::sync::Arc;
 
 use keyward_audit::cloudtrail::account::event_for;
-use keyward_audit::read::segments;
+use keyward_audit::read::{Bookmark, segments};
 use keyward_audit::{Filter, Order, ReadError, TrailEntry, TrailReader};
 use serde::{Deserialize, Serialize};
 
@@ -16,6 +17,27 @@ use crate::trail::TrailInner;
 const PAGE_BYTES: usize = 1_900_000;
 /// The most reports of damage in a page.
 const DAMAGE_MAX: usize = 20;
+
+/// How many readers can continue a search without reading its segment again.
+const BOOKMARKS_MAX: usize = 8;
+
+/// Where the last pages have ended, each with the first record of its segment.
+#[derive(Default)]
+pub(crate) struct Bookmarks(parking_lot::Mutex<VecDeque<(u64, Bookmark)>>);
+
+impl Bookmarks {
+    /// Only an exact one counts, so that each new search checks the whole segment.
+    fn find(&self, segment: u64, sequence: u64) -> Option<Bookmark> {
+        let all = self.0.lock();
+        all.iter().find(|(first, it)| (*first, it.sequence) == (segment, sequence)).map(|it| it.1)
+    }
+
+    fn add(&self, segment: u64, bookmark: Option<Bookmark>) {
+        let mut all = self.0.lock();
+        bookmark.into_iter().for_each(|it| all.push_front((segment, it)));
+        all.truncate(BOOKMARKS_MAX);
+    }
+}
 
 /// A page of a query.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -53,7 +75,10 @@ pub(crate) fn read_page(
     for (first, next) in segments {
         if next.is_none_or(|next| may_match(trail, filter, first, next)) {
             let part = Filter { sequences: Some(left.clone()), limit: None, ..filter.clone() };
-            for item in TrailReader::new(Arc::clone(&trail.files), dir, vec![(first, next)], part) {
+            let mut reader =
+                TrailReader::new(Arc::clone(&trail.files), dir, vec![(first, next)], part)
+                    .starting_at(trail.bookmarks.find(first, left.start));
+            while let Some(item) = reader.next() {
                 match item {
                     Ok(mut entry) => {
                         skip(&mut left, entry.sequence..entry.sequence + 1);
@@ -70,12 +95,14 @@ pub(crate) fn read_page(
                     Err(error) => page.damage.push(error.to_string()),
                 }
                 if bytes >= PAGE_BYTES || Some(page.records.len()) == filter.limit {
+                    trail.bookmarks.add(first, reader.bookmark());
                     return Ok(RecordPage {
                         remaining: (!left.is_empty()).then_some(left),
                         ..page
                     });
                 }
             }
+            trail.bookmarks.add(first, reader.bookmark());
         }
         skip(&mut left, first..next.unwrap_or(u64::MAX));
         if !left.is_empty() && !goes_on() {

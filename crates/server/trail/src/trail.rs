@@ -126,6 +126,7 @@ pub(crate) struct TrailInner {
     opened_at: u64,
     /// The indexes of closed segments, by their ranges of sequence numbers.
     pub(crate) indexes: Mutex<BTreeMap<(u64, u64), Arc<SegmentIndex>>>,
+    pub(crate) bookmarks: crate::page::Bookmarks,
     /// See [`Trail::set_index_mac`].
     pub(crate) index_mac: Mutex<Option<IndexMac>>,
     /// Notified when space in the ring is freed.
@@ -216,6 +217,7 @@ impl Trail {
             released: AtomicU64::new(0),
             opened_at: head.sequence,
             indexes: Mutex::default(),
+            bookmarks: Default::default(),
             index_mac: Mutex::default(),
             freed: Notify::new(),
             health: watch::Sender::new(Health::Healthy),

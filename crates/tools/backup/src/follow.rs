@@ -1,5 +1,6 @@
 //! `keyward backup run --follow`. One loop makes the ordinary runs. Another one stores and confirms the
-//! parts, so that neither a large snapshot nor the audit trails delay a new key.
+//! parts, so that neither a large snapshot nor the audit trails delay a new key. Two more follow the audit trails, and
+//! answer searches in their copies.
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -19,6 +20,8 @@ use crate::parts::StoredPart;
 use crate::record::{confirm, message_of};
 use crate::run::{RunArgs, run_once};
 use crate::store::Store;
+use crate::trails::search::StoredTrails;
+use crate::trails::{self, serve};
 
 /// The shortest time between two parts. Each takes two of the 200 calls a second that a job has.
 const PACE: Duration = Duration::from_millis(11);
@@ -41,6 +44,28 @@ struct Job<'a> {
     /// The stored snapshot that the parts continue. `None` while they need a new one.
     base: watch::Sender<Option<Header>>,
     is_run_due: Notify,
+    /// How many runs have ended.
+    runs: watch::Sender<u64>,
+}
+
+/// Prints a lasting failure now and then.
+pub(crate) struct Complaints {
+    about: &'static str,
+    /// When the present failure was last printed.
+    printed: Option<Duration>,
+}
+
+impl Complaints {
+    const fn new(about: &'static str) -> Self {
+        Self { about, printed: None }
+    }
+
+    pub(crate) fn add(&mut self, failure: Failure) {
+        if self.printed.is_none_or(|at| RealEnv.boot_now() >= at + REPORT_INTERVAL) {
+            self.printed = Some(RealEnv.boot_now());
+            output::report(&failure.about(self.about));
+        }
+    }
 }
 
 /// The parts that continue one snapshot.
@@ -55,8 +80,7 @@ struct Follower {
     /// The parts since the last early snapshot, and their bytes.
     stored: (u64, usize),
     failed_reads: u32,
-    /// When the present failure was last printed.
-    reported: Option<Duration>,
+    complaints: Complaints,
 }
 
 /// Runs the backup job continuously. Returns only if the options are wrong.
@@ -65,10 +89,18 @@ pub async fn follow(
     args: &RunArgs,
     interval: Duration,
 ) -> Result<(), Failure> {
-    let job = Job { connect, args, base: watch::Sender::new(None), is_run_due: Notify::new() };
+    let job = Job {
+        connect,
+        args,
+        base: watch::Sender::new(None),
+        is_run_due: Notify::new(),
+        runs: watch::Sender::new(0),
+    };
     tokio::select! {
         failure = job.repeat_runs(interval) => Err(failure),
         never = job.store_parts() => match never {},
+        never = job.follow_trails() => match never {},
+        never = job.serve_trails() => match never {},
     }
 }
 
@@ -101,6 +133,7 @@ impl Job<'_> {
                 Ok(()) => pause = PAUSE,
             }
             is_first = false;
+            self.runs.send_modify(|runs| *runs += 1);
             if self.base.borrow().is_none() {
                 until(pause).await;
                 pause = PAUSE_MAX.min(2 * pause);
@@ -115,6 +148,54 @@ impl Job<'_> {
         }
     }
 
+    /// Only a run knows that the store is this Region's, and only it can begin a trail again. So each one is
+    /// followed by a new look at the store.
+    async fn follow_trails(&self) -> Infallible {
+        let (mut runs, mut asked) = (self.runs.subscribe(), None);
+        let mut complaints = Complaints::new("audit records are not stored");
+        drop(runs.changed().await);
+        loop {
+            self.until_base(true).await;
+            let follow = async {
+                let store = self.args.open(self.connect)?;
+                trails::follow::follow(
+                    (self.connect, &store),
+                    (&self.is_run_due, &mut asked),
+                    &mut complaints,
+                )
+                .await
+            };
+            let failure = tokio::select! {
+                Err(failure) = follow => failure,
+                _ = runs.changed() => continue,
+                _ = self.until_base(false) => continue,
+            };
+            complaints.add(failure);
+            RealEnv.sleep(PAUSE).await;
+        }
+    }
+
+    async fn serve_trails(&self) -> Infallible {
+        let mut complaints = Complaints::new("the Region cannot search the stored audit trails");
+        loop {
+            self.until_base(true).await;
+            let served = async {
+                let trails = StoredTrails::new(self.args.open(self.connect)?, true);
+                serve::serve(&self.connect.operator()?, &trails).await
+            };
+            let Err(failure) = served.await;
+            // The parts report an outage of the Region.
+            let is_refused = matches!(
+                failure.code(),
+                Some("AccessDeniedException" | "UnsupportedOperationException")
+            );
+            if is_refused {
+                complaints.add(failure);
+            }
+            RealEnv.sleep(if is_refused { PAUSE_MAX } else { PAUSE }).await;
+        }
+    }
+
     async fn store_parts(&self) -> Infallible {
         loop {
             let Some(reached) = self.until_base(true).await else { continue };
@@ -125,13 +206,10 @@ impl Job<'_> {
                 unstored: None,
                 stored: (0, 0),
                 failed_reads: 0,
-                reported: None,
+                complaints: Complaints::new("changes are not stored"),
             };
             while let Err(failure) = follower.follow(self).await {
-                if follower.reported.is_none_or(|at| RealEnv.boot_now() >= at + REPORT_INTERVAL) {
-                    follower.reported = Some(RealEnv.boot_now());
-                    output::report(&failure.about("changes are not stored"));
-                }
+                follower.complaints.add(failure);
                 // Without a position, the Region's upgrade is not finalized yet.
                 RealEnv
                     .sleep(if follower.reached.position().is_some() { PAUSE } else { PAUSE_MAX })
@@ -180,7 +258,9 @@ impl Follower {
                 (self.reached, self.is_confirmed, self.unstored) = (reached, false, None);
                 self.stored = (self.stored.0 + 1, self.stored.1 + part.bytes().len());
             }
-            if self.reported.take().is_some() && job.connect.output == output::Format::Table {
+            if self.complaints.printed.take().is_some()
+                && job.connect.output == output::Format::Table
+            {
                 errln!("changes are stored again");
             }
             if self.stored.0 >= PARTS_MAX || self.stored.1 >= BYTES_MAX {

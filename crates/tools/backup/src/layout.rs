@@ -7,6 +7,8 @@
 //! labels/SNAPSHOT.HISTORY-APPLIED-NUMBER-MARK-RANK-STRETCH
 //! changes/HISTORY/00000000000000000042-40-20261102T120003.250Z-MARK-HASH.part
 //! audit/node-1/audit-00000000000000000001.jsonl.gz
+//! audit-labels/node-1/FIRST-LAST-SINCE-UNTIL-BYTES
+//! audit-recent/node-1/FIRST-LAST-SINCE-UNTIL-HASH.jsonl.gz
 //! ```
 
 use std::collections::BTreeMap;
@@ -24,7 +26,7 @@ use crate::manifest::Manifest;
 use crate::store::{Object, Store};
 
 pub const SNAPSHOTS: &str = "snapshots";
-const AUDIT: &str = "audit";
+pub const AUDIT: &str = "audit";
 const TIME: StaticFormatDescription =
     format_description!("[year][month][day]T[hour][minute][second].[subsecond digits:3]Z");
 /// The digits of the Region's id in the name of a snapshot.
@@ -130,15 +132,29 @@ pub async fn trails(store: &Store, manifest: Option<&Manifest>) -> Result<Trails
     let named = manifest.into_iter().flat_map(|manifest| manifest.trails.keys());
     let mut trails: Trails =
         named.filter_map(|name| Some((TrailName::parse(name)?, BTreeMap::new()))).collect();
-    for object in store.list(AUDIT).await? {
-        if let Some((trail, file)) = object.name[AUDIT.len() + 1..].split_once('/')
-            && let Some((trail, first)) =
-                TrailName::parse(trail).zip(SegmentCopy::first_in_name(file))
-        {
-            trails.entry(trail).or_default().insert(first, object);
+    scan_trails(store, AUDIT, |trail, file, object| {
+        if let Some(first) = SegmentCopy::first_in_name(file) {
+            trails.entry(trail).or_default().insert(first, object.clone());
         }
-    }
+    })
+    .await?;
     Ok(trails)
+}
+
+/// Visits the objects in a folder that has a subfolder for each trail. `visit` also gets an object's last name.
+pub async fn scan_trails(
+    store: &Store,
+    folder: &str,
+    mut visit: impl FnMut(TrailName, &str, &Object),
+) -> Result<(), Failure> {
+    let visit = &mut |object: Object| {
+        if let Some((trail, file)) = object.name[folder.len() + 1..].split_once('/')
+            && let Some(trail) = TrailName::parse(trail)
+        {
+            visit(trail, file, &object);
+        }
+    };
+    store.scan(folder, visit).await
 }
 
 /// Returns the newest trail of a node.

@@ -7,6 +7,7 @@
 //! * `catalog.rs` orders the snapshots by their lineage. `earlier.rs` is for those that have none.
 //! * `run.rs`: one backup. Its steps are in `snapshots.rs`, `trails.rs`, `signed_heads.rs`, `record.rs`,
 //!   `dependence.rs`, `comparison.rs` and `retention.rs`. `follow.rs` stores the changes between two runs.
+//! * `trails/` has the objects of the audit trails, follows the trails, and searches them.
 //! * `rule.rs`: the backup rule, and what is in no backup.
 
 #![deny(clippy::print_stdout, clippy::print_stderr)]

@@ -4,11 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use clap::{Args, value_parser};
-use futures_util::{StreamExt, TryStreamExt, stream};
-use keyward_audit::SegmentCopy;
 use keyward_backup_file::Header;
 use keyward_client::{Client, Retry};
-use keyward_commands::audit::parse_date_or_time;
 use keyward_model::NodeId;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
@@ -18,13 +15,12 @@ use crate::layout::newest_trail;
 use crate::manifest::Manifest;
 use crate::run::{Report, Stored};
 use crate::store::{Object, Store, is_archived};
-use crate::trails::FILE_BYTES_MAX;
+use crate::trails::objects::{self, Folders, Span};
 use crate::{layout, parts, snapshots};
 
 const DAY_MS: i64 = 86_400_000;
-/// The most parts that one run deletes, and how many at once.
+/// The most parts that one run deletes.
 const PARTS_MAX: usize = 100_000;
-const DELETIONS: usize = 8;
 /// A longer retention counts as one without an end.
 const KEPT_MS_MAX: i64 = 36_500 * DAY_MS;
 
@@ -160,7 +156,14 @@ impl Retention {
             store.delete(&file.name).await?;
             report.deleted_audit_files += 1;
         }
-        Ok(())
+        // The pieces after a gap are never joined.
+        let listing = objects::list(store, Folders::OF_STORE).await?;
+        let unneeded = listing.values().flat_map(|objects| {
+            let old =
+                objects.pieces.iter().filter(|(span, it)| span.until.max(it.modified).0 < since);
+            old.map(|(_, piece)| &piece.name).chain(&objects.stale_labels)
+        });
+        store.delete_all(unneeded).await
     }
 }
 
@@ -175,14 +178,14 @@ async fn with_old_records(
 ) -> Result<usize, Failure> {
     let mut count = 0;
     for (at, file) in files.iter().enumerate() {
-        let content = match store.read(&file.name, FILE_BYTES_MAX).await {
+        let content = match objects::read(store, &file.name).await {
             Err(failure) if is_archived(&failure) => None,
             read => read?,
         };
-        let Some(latest) = content.as_deref().and_then(SegmentCopy::latest_time_in) else {
+        let Some(span) = content.as_ref().and_then(Span::of) else {
             continue;
         };
-        if parse_date_or_time(&latest).is_ok_and(|time| time.0 < since_ms) {
+        if span.until.0 < since_ms {
             count = at + 1;
             continue;
         }
@@ -249,9 +252,6 @@ async fn delete_parts(
         expired.extend(parts.drain(count..).map(|part| part.name));
     }
     expired.truncate(PARTS_MAX);
-    stream::iter(&expired)
-        .map(Ok)
-        .try_for_each_concurrent(DELETIONS, |name| store.delete(name))
-        .await?;
+    store.delete_all(&expired).await?;
     Ok(expired.len() as u64)
 }

@@ -18,7 +18,7 @@ use crate::manifest::Manifest;
 use crate::record::{confirm, record};
 use crate::retention::Retention;
 use crate::store::{S3Options, Store};
-use crate::{comparison, dependence, follow, layout, open, signed_heads, snapshots, trails};
+use crate::{comparison, dependence, follow, open, signed_heads, snapshots, trails};
 
 /// The options of `keyward backup run`.
 #[derive(Args)]
@@ -29,7 +29,7 @@ pub struct RunArgs {
     /// Repeat at this interval until stopped, such as 15m or 1h, also after a failure
     #[arg(long, env = "KEYWARD_BACKUP_EVERY", value_name = "DURATION", value_parser = parse_interval)]
     every: Option<Duration>,
-    /// Also store each change within a second or two, until stopped. Snapshots are then taken hourly,
+    /// Also store each change and each audit record within seconds, and answer searches of the stored trails, until stopped. Snapshots are then taken hourly,
     /// or as --every says
     #[arg(long, env = "KEYWARD_BACKUP_FOLLOW", value_parser = BoolishValueParser::new())]
     follow: bool,
@@ -221,16 +221,14 @@ pub async fn run_once(
                 signed_heads::fetch(&client, &mut heads).await,
             );
         }
-        let copied = layout::trails(&store, Some(&manifest)).await?;
         trails::copy_all(
             (&client, &store),
             (&heads, signed.as_deref()),
-            &copied,
             &mut manifest,
             &mut report,
         )
-        .await;
-        manifest.write(&store).await.map(|()| heads.members)
+        .await?;
+        Ok(heads.members)
     };
     let members = copy.await;
     let members = report.note("the audit trails were not copied", members);

@@ -18,6 +18,7 @@ use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use futures_util::{StreamExt, TryStreamExt, stream};
 use keyward_env::LocalBoxFuture;
 use keyward_model::Timestamp;
 use keyward_terminal::Failure;
@@ -27,6 +28,8 @@ use directory::Directory;
 use s3::Bucket;
 pub use s3::options::S3Options;
 
+/// How many objects are deleted at a time.
+const DELETIONS: usize = 8;
 /// S3's error for an object that must be restored from an archive before it can be read.
 const ARCHIVED: &str = "InvalidObjectState";
 
@@ -90,8 +93,12 @@ impl Store {
             return Err(Failure::usage("the store is neither a directory nor s3://BUCKET/PREFIX")
                 .next("the URL of an S3-compatible store goes into --s3-endpoint"));
         }
-        let root =
-            std::path::absolute(location).map_err(file_failure("find", location.as_ref()))?;
+        Self::in_directory(location.as_ref())
+    }
+
+    /// Returns the store in a directory.
+    pub fn in_directory(path: &Path) -> Result<Self, Failure> {
+        let root = std::path::absolute(path).map_err(file_failure("find", path))?;
         Ok(Self(Backend::Directory(Directory::new(root))))
     }
 
@@ -251,6 +258,17 @@ impl Store {
             Backend::Directory(directory) => Box::pin(async move { directory.add(name, bytes) }),
             Backend::Bucket(_) => self.put(name, bytes),
         }
+    }
+
+    /// Deletes objects, several at a time. Stops at the first failure.
+    pub async fn delete_all(
+        &self,
+        names: impl IntoIterator<Item = &String>,
+    ) -> Result<(), Failure> {
+        stream::iter(names)
+            .map(Ok)
+            .try_for_each_concurrent(DELETIONS, |name| self.delete(name))
+            .await
     }
 
     /// Deletes an object, if it exists.

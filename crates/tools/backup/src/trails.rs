@@ -2,11 +2,21 @@
 //!
 //! Only committed records are copied. They are on the node's disk, so a power cut cannot give their
 //! sequence numbers to other records, and a head covers each of them.
+//!
+//! A run copies with this file, and joins pieces with `joining.rs`. Between runs, `follow.rs` stores pieces, and
+//! `serve.rs` answers the Region with `search.rs`. `objects.rs` has the names.
+
+pub(crate) mod follow;
+pub mod joining;
+pub mod objects;
+pub mod search;
+pub(crate) mod serve;
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
-use keyward_audit::{ChainHash, ChainHead, CommittedHeads, Filter, SegmentCopy, Verification};
+use keyward_audit::{ChainHash, ChainHead, CommittedHeads, Filter, Verification};
 use keyward_backup_file::AuditPosition;
 use keyward_client::Client;
 use keyward_commands::audit::remote::{NodeRecords, RegionHeads, about_node};
@@ -15,8 +25,9 @@ use keyward_model::NodeId;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 
+use self::objects::{Folders, Listing, Writer};
 use crate::layout;
-use crate::layout::{TrailName, Trails, newest_trail};
+use crate::layout::{TrailName, newest_trail};
 use crate::manifest::Manifest;
 use crate::run::Report;
 use crate::store::{Object, Store};
@@ -24,6 +35,8 @@ use crate::store::{Object, Store};
 /// A node commits a head at least once a second.
 const COMMIT_POLL: Duration = Duration::from_millis(200);
 pub const FILE_BYTES_MAX: u64 = 64 << 20;
+/// The most trails in a report to the Region.
+const REPORTED_MAX: usize = 1000;
 /// How many times a copy resumes after files that another job has stored first.
 const CONTINUATIONS: u32 = 3;
 
@@ -56,35 +69,86 @@ pub async fn heads_after(
     }
 }
 
-/// Copies what it can, and notes it in the manifest.
-pub async fn copy_all(
-    (client, store): (&Client, &Store),
-    (heads, signed): (&RegionHeads, Option<&str>),
-    trails: &Trails,
+/// Joins the pieces of all trails into files.
+async fn join_all(store: &Store, heads: &RegionHeads, report: &mut Report) -> Result<(), Failure> {
+    for (trail, objects) in &objects::list(store, Folders::OF_STORE).await? {
+        // A member gives the earlier records itself.
+        let is_member = heads.members.contains(&trail.node);
+        if is_member && objects.files.is_empty() && objects.end().is_none() {
+            continue;
+        }
+        let put = async |file: objects::Finished| {
+            joining::put_file(store, *trail, &file).await?;
+            report.audit_records += file.records;
+            Ok(())
+        };
+        // The copy from a member makes up for a failure, and the pieces stay.
+        let flaw = joining::join(store, (*trail, objects), put)
+            .await
+            .unwrap_or_else(|it| Some(it.to_string()));
+        report.warnings.extend(flaw.filter(|_| !is_member));
+    }
+    Ok(())
+}
+
+/// Notes what the store has of a former member.
+fn note_former(
+    listing: &Listing,
+    (node, committed): (NodeId, &CommittedHeads),
     manifest: &mut Manifest,
     report: &mut Report,
 ) {
-    for (&node, committed) in &heads.chains {
-        let name = newest_trail(trails, node);
-        if heads.members.contains(&node) {
-            let name = name.unwrap_or(TrailName { node, part: 1 });
-            let mut copy = NodeCopy { client, store, name, committed, signed, manifest, report };
-            if let Err(failure) = copy.run_beside_others(trails.get(&name).cloned()).await {
-                report.problems.push(about_node(node, &failure.to_string()));
-            }
-        } else if let Some(record) =
-            name.and_then(|name| manifest.trails.get_mut(&name.to_string()))
-            && record.committed < newest(committed)
-        {
-            record.committed = newest(committed);
-            report.warnings.push(format!(
-                "node {node} has left the Region before its audit records {} to {} were copied: \
-                 keep its audit directory",
-                newest(&record.heads) + 1,
-                record.committed
-            ));
+    let Some((name, objects)) = objects::newest(listing).remove(&node) else { return };
+    let (record, end) = (manifest.trails.entry(name.to_string()).or_default(), objects.last_file());
+    let (known, end) =
+        (newest(&record.heads), end.map_or(0, |it| it.last).max(newest(&record.heads)));
+    if record.heads.first == 0 {
+        record.heads.first = objects.files.keys().next().copied().unwrap_or_default();
+    }
+    record
+        .heads
+        .heads
+        .extend(committed.heads.iter().filter(|it| (known + 1..=end).contains(&it.sequence)));
+    if record.committed < newest(committed) && end < newest(committed) {
+        report.warnings.push(format!(
+            "node {node} has left the Region before its audit records {} to {} were copied: keep its audit directory",
+            end + 1,
+            newest(committed)
+        ));
+    }
+    record.committed = record.committed.max(newest(committed));
+}
+
+/// Copies what it can, notes it in the manifest, and tells the Region.
+pub async fn copy_all(
+    (client, store): (&Client, &Store),
+    (heads, signed): (&RegionHeads, Option<&str>),
+    manifest: &mut Manifest,
+    report: &mut Report,
+) -> Result<(), Failure> {
+    join_all(store, heads, report).await?;
+    let trails = layout::trails(store, Some(manifest)).await?;
+    let (members, former): (Vec<_>, Vec<_>) =
+        heads.chains.iter().partition(|it| heads.members.contains(it.0));
+    for (&node, committed) in members {
+        let name = newest_trail(&trails, node).unwrap_or(TrailName { node, part: 1 });
+        let mut copy = NodeCopy { client, store, name, committed, signed, manifest, report };
+        if let Err(failure) = copy.run_beside_others(trails.get(&name).cloned()).await {
+            report.problems.push(about_node(node, &failure.to_string()));
         }
     }
+    let mut listing = objects::list(store, Folders::OF_STORE).await?;
+    let tidied = joining::tidy(store, &mut listing).await;
+    for (&node, committed) in former {
+        note_former(&listing, (node, committed), manifest, report);
+    }
+    manifest.write(store).await?;
+    let ends = objects::newest(&listing)
+        .into_iter()
+        .rev()
+        .filter_map(|(node, (_, it))| Some((node, it.end()?.0)));
+    follow::report(client, ends.take(REPORTED_MAX)).await;
+    tidied
 }
 
 struct NodeCopy<'a> {
@@ -157,12 +221,12 @@ impl NodeCopy<'_> {
         let Some(file) = files.and_then(|files| files.values().next_back()) else {
             return self.before_oldest().await;
         };
-        let (content, flaw) = match self.store.read(&file.name, FILE_BYTES_MAX).await {
+        let (content, flaw) = match objects::read(self.store, &file.name).await {
             Err(failure) if crate::store::is_archived(&failure) => (None, "archived"),
             read => (read?, "damaged"),
         };
         let (node, url) = (self.name.node, self.store.url(&file.name));
-        let why = match content.as_deref().and_then(SegmentCopy::last_in) {
+        let why = match content.and_then(|it| it.last()) {
             None => format!("{url} is {flaw}"),
             Some(last) => match self.record(last.sequence).await? {
                 Some(own) if ChainHash::stated_in(own.json.as_bytes()) == last.hash => {
@@ -215,52 +279,46 @@ impl NodeCopy<'_> {
 
     /// Copies the records after `last`, up to `end`, and returns the last one. A record that breaks
     /// the chain is reported, and copied as it is: it is evidence, and later records count too.
-    async fn copy(&mut self, mut last: ChainHead, end: u64) -> Result<u64, Failure> {
+    async fn copy(&mut self, last: ChainHead, end: u64) -> Result<u64, Failure> {
         let node = self.name.node;
         if last.sequence >= end {
             return Ok(last.sequence);
         }
         let sequences = Some(last.sequence + 1..end + 1);
         let mut records = NodeRecords::new(node, Filter { sequences, ..Filter::default() });
-        let heads: BTreeMap<_, _> =
-            self.committed.heads.iter().map(|head| (head.sequence, head.hash)).collect();
-        let (mut file, mut broken) = (None, None);
+        let heads = self.committed.heads.iter().map(|head| (head.sequence, head.hash));
+        let heads = Arc::new(BTreeMap::from_iter(heads));
+        let (mut writer, mut broken) = (Writer::after(node, last), None);
         loop {
             records.fill(self.client).await;
-            let Some(v1::AuditRecord { sequence, json }) = records.page.pop_front() else { break };
-            let (mut segment, count) = match file.take() {
-                Some(open) => open,
-                None => (SegmentCopy::after(node, last).map_err(Failure::from_error)?, 0),
+            let (page, heads) = (std::mem::take(&mut records.page), Arc::clone(&heads));
+            let is_last = page.is_empty();
+            let add = move |writer: &mut Writer| {
+                let mut broken = None;
+                for v1::AuditRecord { sequence, json } in page {
+                    let continues = Writer::continues(writer.last, sequence, json.as_bytes());
+                    writer.push(sequence, &json)?;
+                    let fits = heads.get(&sequence).is_none_or(|head| *head == writer.last.hash);
+                    broken = broken.or((!continues || !fits).then_some(sequence));
+                }
+                if is_last { writer.close().map(|()| broken) } else { Ok(broken) }
             };
-            segment.push(&json).map_err(Failure::from_error)?;
-            let hash = ChainHash::stated_in(json.as_bytes());
-            let continues = sequence == last.sequence + 1
-                && last.hash.follow(json.as_bytes()).is_some()
-                && heads.get(&sequence).is_none_or(|head| *head == hash);
-            broken = broken.or((!continues).then_some(sequence));
-            last = ChainHead { sequence, hash };
-            match segment.is_full() {
-                true => self.store_segment(segment, count + 1).await?,
-                false => file = Some((segment, count + 1)),
+            broken = broken.or(writer.with(add).await?);
+            for file in writer.take() {
+                joining::put_file(self.store, self.name, &file).await?;
+                self.report.audit_records += file.records;
+            }
+            if is_last {
+                break;
             }
         }
-        if let Some((segment, count)) = file {
-            self.store_segment(segment, count).await?;
-        }
+        let last = writer.last;
         self.report.problems.extend(broken.map(|sequence| broken_at(node, sequence)));
         match records.problems.pop_first() {
             Some(problem) if last.sequence < end => return Err(Failure::new(problem)),
             problem => self.report.problems.extend(problem),
         }
         Ok(last.sequence)
-    }
-
-    async fn store_segment(&mut self, segment: SegmentCopy, records: u64) -> Result<(), Failure> {
-        let (file, bytes) = segment.finish().map_err(Failure::from_error)?;
-        let name = format!("{}/{file}", self.name.folder());
-        self.store.put(&name, &bytes).await?;
-        self.report.audit_records += records;
-        Ok(())
     }
 }
 

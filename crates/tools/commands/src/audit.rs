@@ -6,10 +6,11 @@ pub mod coverage;
 mod events;
 mod export;
 mod prune;
-mod query;
+pub mod query;
 pub mod remote;
 pub mod review;
 mod signing;
+pub mod sources;
 mod verify;
 mod verify_export;
 
@@ -55,7 +56,7 @@ pub enum AuditCommand {
         #[command(flatten)]
         matching: RecordFilter,
     },
-    /// Search the audit trails of all nodes (operators only), or local files
+    /// Search the audit trails of all present and former nodes (operators only), or local files
     #[command(after_help = "Examples:
   keyward audit query --key-id 1234abcd-12ab-34cd-56ef-1234567890ab --newest --limit 20
   keyward audit query --since 2026-11-01T00:00:00Z --outcome denied

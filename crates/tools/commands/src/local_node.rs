@@ -5,9 +5,14 @@ use std::path::{Path, PathBuf};
 
 use keyward_terminal::Failure;
 
-/// Reads a node's configuration. Only the server knows its format.
+use crate::audit::sources::TrailSource;
+
+/// Reads the files whose formats only higher layers know: a node's configuration, and a backup store.
 pub trait LocalNode: Sync {
     fn settings(&self, config: &Path) -> Result<NodeSettings, Failure>;
+
+    /// Opens the trails in a store, or in a directory that was fetched from one.
+    fn stored_trails(&self, directory: &Path) -> Result<Box<dyn TrailSource>, Failure>;
 }
 
 pub struct NodeSettings {

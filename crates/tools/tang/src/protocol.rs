@@ -94,16 +94,19 @@ impl<'a> Request<'a> {
 pub(crate) struct Keys<'a> {
     pub regions: &'a Regions,
     pub name: &'a Name,
+    /// The address of the machine that asks.
+    pub address: std::net::IpAddr,
     /// No further attempt begins after this, on the boot clock.
     pub until: Duration,
 }
 
 impl Keys<'_> {
     async fn call<R: Unary>(&self, request: R) -> Result<R::Response, Refusal> {
-        let request = &request;
+        let (request, remark) =
+            (&request, &format!("tang-reports/machine={};name={}", self.address, self.name));
         loop {
             let attempt = self.regions.call(false, |node| async move {
-                Ok(node.client.call_once(request.clone()).await?)
+                Ok(node.client.call_once_with_remark(request.clone(), remark).await?)
             });
             match attempt.await.map_err(Refusal::from) {
                 Err(it)

@@ -72,7 +72,7 @@ async fn read_point(body: Incoming) -> Result<Point, Refusal> {
 impl Server {
     async fn answer(
         &self,
-        name: Option<&Name>,
+        (address, name): (IpAddr, Option<&Name>),
         request: &Request<'_>,
         body: Incoming,
     ) -> Result<Value, Refusal> {
@@ -83,7 +83,8 @@ impl Server {
             Request::Recover(key) => Ok((*key, read_point(body).await?)),
             Request::Advertise(signer) => Err(*signer),
         };
-        let keys = Keys { regions: &self.regions, name, until: RealEnv.boot_now() + REGION_WAIT };
+        let keys =
+            Keys { regions: &self.regions, name, address, until: RealEnv.boot_now() + REGION_WAIT };
         let in_turn = async {
             let busy = || {
                 Refusal::new(StatusCode::TOO_MANY_REQUESTS, "too many requests wait for this name")
@@ -112,7 +113,7 @@ impl Server {
         let (name, action, result) = match Request::parse(&head.method, head.uri.path()) {
             Ok((name, request)) => {
                 let name = name.or_else(|| self.default.clone());
-                let result = self.answer(name.as_ref(), &request, body).await;
+                let result = self.answer((address, name.as_ref()), &request, body).await;
                 (
                     name,
                     if matches!(request, Request::Recover(_)) { "unlock" } else { "advertise" },

@@ -24,6 +24,8 @@ pub enum Exit {
     Degraded = 5,
     /// `cluster status --check`: the Region serves no calls.
     NotServing = 6,
+    /// A search, a review or an export lacks audit records of its period.
+    Incomplete = 7,
     /// Ctrl-C has stopped the command: 128 + SIGINT, as shells report it.
     Interrupted = 130,
     /// The reader of standard output closed the pipe: 128 + SIGPIPE, as shells report it.

@@ -30,10 +30,12 @@ pub fn progress(total: Option<u64>, what: &'static str) -> impl FnMut(u64) + Sen
 }
 
 /// Waits for a task of unknown length. Shows a spinner if the task takes long.
-pub async fn with_spinner<T: Send>(what: &'static str, task: impl Future<Output = T> + Send) -> T {
+pub async fn with_spinner<T>(what: &'static str, task: impl Future<Output = T>) -> T {
     let mut task = std::pin::pin!(task);
-    if let Some(result) = RealEnv.timeout(PROGRESS_DELAY, &mut task).await {
-        return result;
+    tokio::select! {
+        biased;
+        result = &mut task => return result,
+        () = RealEnv.sleep(PROGRESS_DELAY) => {}
     }
     let spinner = ProgressBar::new_spinner().with_message(what);
     spinner.enable_steady_tick(Duration::from_millis(100));

@@ -63,6 +63,7 @@ const MEMBERS: &[(&str, &[Reader])] = &[
     ("additionalEventData/keyward/limit", BOTH_SIDES),
     ("additionalEventData/keyward/windowSeconds", BOTH_SIDES),
     ("additionalEventData/keyward/certificateSerial", &[Main]),
+    ("additionalEventData/keyward/certificateFingerprint", &[Main]),
     ("additionalEventData/keyward/replaced", &[Main]),
     ("additionalEventData/keyward/synchronized", &[Main]),
 ];

@@ -1,18 +1,21 @@
 //! `keyward backup list` and `keyward backup fetch`.
 
 use std::collections::BTreeMap;
+use std::io::Write;
 use std::path::{Path, PathBuf};
 
 use clap::{ArgGroup, Args};
 use keyward_audit::SegmentCopy;
 use keyward_backup::catalog::{StoreCatalog, Trust};
-use keyward_backup::layout::Trails;
+use keyward_backup::layout::{TrailName, Trails};
 use keyward_backup::manifest::Manifest;
 use keyward_backup::store::{Object, Store, file_failure};
+use keyward_backup::trails::joining;
+use keyward_backup::trails::objects::{self, Finished, Folders, TrailObjects};
 use keyward_backup::{layout, parts};
 use keyward_terminal::output::format_time;
 use keyward_terminal::output::{Format, errln, outln, print_fields, print_json, print_rows};
-use keyward_terminal::{AtomicFile, Columns, ConnectArgs, Failure, Fields, Row, fields, row};
+use keyward_terminal::{AtomicFile, Columns, ConnectArgs, Exit, Failure, Fields, Row, fields, row};
 
 use super::StoreArgs;
 use super::chain::{Chain, Choice};
@@ -98,13 +101,18 @@ pub async fn list(connect: &ConnectArgs, args: &StoreArgs) -> Result<(), Failure
             Kept = is_kept
         ]
     });
-    let trails = contents.trails.iter().map(|(name, files)| {
-        let copied = files.values().map(|file| file.modified.0).max().map(format_time);
-        let bytes: u64 = files.values().map(|file| file.bytes).sum();
+    let mut listing = objects::list(&store, Folders::OF_STORE).await?;
+    for name in contents.trails.keys() {
+        listing.entry(*name).or_default();
+    }
+    let trails = listing.iter().map(|(name, TrailObjects { files, pieces, .. })| {
+        let all = || files.values().chain(pieces.iter().map(|(_, piece)| piece));
+        let copied = all().map(|file| file.modified.0).max().map(format_time);
+        let bytes: u64 = all().map(|file| file.bytes).sum();
         row![
             Name = name.to_string(),
             Node = name.node,
-            Files = files.len(),
+            Files = all().count(),
             Bytes = bytes,
             Copied = copied
         ]
@@ -128,11 +136,26 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
             Reached = format_time(header.taken_ms)
         ]);
     }
+    let mut flaws = Vec::new();
     if let Some(directory) = &args.audit {
         let mut written = Vec::new();
-        for (name, files) in layout::trails(&store, None).await? {
+        for (name, objects) in &objects::list(&store, Folders::OF_STORE).await? {
+            if objects.files.is_empty() && objects.pieces.is_empty() {
+                continue;
+            }
             let target = directory.join(name.to_string());
-            fetch_trail(&store, &files, &target).await?;
+            fetch_trail(&store, &objects.files, &target).await?;
+            let flaw = fetch_pieces(&store, (*name, objects), &target).await?;
+            flaws.extend(flaw);
+            let fetched = Store::in_directory(directory)?;
+            for (span, file) in
+                objects.spans.values().filter_map(|it| Some((it, objects.files.get(&it.first)?)))
+            {
+                let label = span.label(Folders::FETCHED, *name, file.bytes);
+                if !fetched.has(&label).await? {
+                    fetched.add(&label, b"").await?;
+                }
+            }
             written.push(target);
         }
         if written.is_empty() {
@@ -141,7 +164,30 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
         fields.add(fields![AuditDirectories = written]);
     }
     print_fields(connect.output, &fields);
-    Ok(())
+    match flaws.is_empty() {
+        true => Ok(()),
+        false => Err(Failure::new(format!(
+            "the newest audit records were not all fetched: {}",
+            flaws.join("; ")
+        ))
+        .with_exit(Exit::Incomplete)
+        .next("`keyward backup search` also reads the records after a gap")),
+    }
+}
+
+/// Writes the files that the next run will make of a trail's pieces. Returns why that leaves some out.
+pub async fn fetch_pieces(
+    store: &Store,
+    trail: (TrailName, &TrailObjects),
+    directory: &Path,
+) -> Result<Option<String>, Failure> {
+    let write = async |file: Finished| {
+        let path = directory.join(SegmentCopy::name(file.first));
+        let target = AtomicFile::with_mode(&path, 0o600).map_err(file_failure("write", &path))?;
+        target.draft().0.write_all(&file.bytes).map_err(file_failure("write", &path))?;
+        target.commit().map_err(file_failure("write", &path))
+    };
+    joining::join(store, trail, write).await
 }
 
 pub async fn fetch_trail(

@@ -3,13 +3,14 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use keyward_audit::{ChainHead, CommittedHeads, RealFiles, Verification};
+use keyward_audit::{ChainHead, CommittedHeads, CopyContent, RealFiles, SegmentCopy, Verification};
 use keyward_backup::catalog::{Snapshot, Trust};
 use keyward_backup::layout::{TrailName, newest_trail};
 use keyward_backup::manifest::{Manifest, TrailRecord};
 use keyward_backup::run::NO_RECOVERY_KEY;
 use keyward_backup::signed_heads::Witnesses;
-use keyward_backup::store::{Object, Store, file_failure, is_archived};
+use keyward_backup::store::{Store, file_failure, is_archived};
+use keyward_backup::trails::objects::{self, Folders, Span, TrailObjects};
 use keyward_backup::{parts, snapshots};
 use keyward_commands::audit::remote::RegionHeads;
 use keyward_snapshot::{Header, Trailer};
@@ -19,7 +20,7 @@ use keyward_terminal::{Columns, ConnectArgs, Failure, Row, pem, row};
 
 use super::StoreArgs;
 use super::chain::{Gaps, Joined, join};
-use super::contents::{Contents, fetch_trail, nothing_in, print_lists};
+use super::contents::{Contents, fetch_pieces, fetch_trail, nothing_in, print_lists};
 
 /// The status of what is in an archive, and so was not checked.
 const INCOMPLETE: &str = "incomplete";
@@ -47,7 +48,11 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
         true => Some(RegionHeads::fetch(&connect.operator()?).await?),
         false => None,
     };
-    let Contents { manifest, catalog, trails } = Contents::read(&store, Trust::Headers).await?;
+    let Contents { manifest, catalog, mut trails } = Contents::read(&store, Trust::Headers).await?;
+    let mut listing = objects::list(&store, Folders::OF_STORE).await?;
+    for (name, _) in listing.iter().filter(|(_, it)| !it.pieces.is_empty()) {
+        trails.entry(*name).or_default();
+    }
     let snapshots = catalog.snapshots();
     if snapshots.is_empty() && trails.is_empty() {
         return Err(nothing_in(&store, "backup"));
@@ -122,7 +127,8 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             .map(|node| format!("the store has no audit trail of node {node}")),
     );
     let mut next_records = BTreeMap::new();
-    for (name, files) in &trails {
+    for name in trails.keys() {
+        let objects = listing.remove(name).unwrap_or_default();
         let record = manifest.as_ref().and_then(|manifest| manifest.trails.get(&name.to_string()));
         let is_newest = newest_trail(&trails, name.node) == Some(*name);
         // The heads hold for every trail of the node. Otherwise an empty later one would hide a forgery.
@@ -133,7 +139,8 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             heads: witnesses.heads(name.node, &record, is_newest),
             is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
         };
-        let verified = verify_trail(&store, (*name, files), (record, signed), live, &mut findings);
+        let verified =
+            verify_trail(&store, (*name, &objects), (record, signed), live, &mut findings);
         let checked = match verified.await {
             Err(failure) if is_archived(&failure) => {
                 archived.push(name.to_string());
@@ -272,20 +279,40 @@ struct Signed {
 
 async fn verify_trail(
     store: &Store,
-    (name, files): (TrailName, &BTreeMap<u64, Object>),
+    (name, objects): (TrailName, &TrailObjects),
     (record, signed): (TrailRecord, Signed),
     live: Option<(&CommittedHeads, bool)>,
     findings: &mut Findings,
 ) -> Result<CheckedTrail, Failure> {
-    let (directory, _temporary) = match store.local_path(&name.folder()) {
-        Some(directory) if !files.is_empty() => (directory, None),
-        _ => {
-            let temporary =
-                tempfile::tempdir().map_err(file_failure("write to", &std::env::temp_dir()))?;
-            fetch_trail(store, files, temporary.path()).await?;
-            (temporary.path().to_owned(), Some(temporary))
+    let (known, files) = (findings.len(), &objects.files);
+    let temporary = tempfile::tempdir().map_err(file_failure("write to", &std::env::temp_dir()))?;
+    let directory = temporary.path().to_owned();
+    match store.local_path(&name.folder()).filter(|_| !files.is_empty()) {
+        // Verification also looks at files that are no segments.
+        Some(folder) => {
+            for entry in folder.read_dir().map_err(file_failure("list", &folder))?.flatten() {
+                let first = entry.file_name().to_str().and_then(SegmentCopy::first_in_name);
+                if first.is_none_or(|first| files.contains_key(&first)) {
+                    let link = directory.join(entry.file_name());
+                    std::os::unix::fs::symlink(entry.path(), &link)
+                        .map_err(file_failure("write", &link))?;
+                }
+            }
         }
-    };
+        None => fetch_trail(store, files, &directory).await?,
+    }
+    findings.extend(fetch_pieces(store, (name, objects), &directory).await?);
+    // A search skips a file by its label.
+    for (first, label) in &objects.spans {
+        let content = std::fs::read(directory.join(SegmentCopy::name(*first)))
+            .map(|it| CopyContent::new(&it));
+        let span = content.ok().as_ref().and_then(Span::of).map(|it| Span { first: *first, ..it });
+        let is_wrong = span.is_some_and(|it| it != *label);
+        findings.extend(
+            is_wrong
+                .then(|| format!("{name}/{} does not fit its label", SegmentCopy::name(*first))),
+        );
+    }
     let check = |heads: &CommittedHeads| {
         Verification::new(heads).run(&RealFiles, &directory).map_err(Failure::from_error)
     };
@@ -315,7 +342,7 @@ async fn verify_trail(
     let signed_until = sequences.filter(|sequence| (start + 1..=last).contains(sequence)).max();
     let is_unsigned = signed.is_required && signed_until.is_none() && found.findings.is_empty();
     findings.extend(is_unsigned.then(|| format!("{name} reaches no head that the Region has signed: the chain was rewritten or cut, or no run has completed it")));
-    let is_intact = found.findings.is_empty() && !is_unsigned;
+    let is_intact = findings.len() == known;
     let unprotected = last.saturating_sub(found.covered.max(start)).max(found.unchained);
     Ok(CheckedTrail {
         is_intact,

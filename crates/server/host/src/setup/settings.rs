@@ -108,7 +108,6 @@ pub fn of_node(description: &Description, host: &str, founding: bool) -> Table {
         authority = "ca.pem"
         [audit]
         compress = true
-        keep_backed_up_days = 7
         [aws]
         listen = aws
         [observe]

@@ -71,8 +71,8 @@ impl OfflineHsm {
         if opened.hsm.roots().iter().any(|root| root.id != opened.placeholder) {
             return Ok(opened);
         }
-        let reasons = opened.unavailable.join("\n  ");
-        let failure = Failure::new(format!("no root could be opened:\n  {reasons}"));
+        let reasons = String::from_iter(opened.unavailable.iter().map(|it| format!(":\n  {it}")));
+        let failure = Failure::new(format!("no root could be opened{reasons}"));
         if matches!(config.root, RootSpec::Peers(_)) && !or_else.is_empty() {
             return Err(failure.next("pass the recovery key: --recovery-key FILE"));
         }

@@ -57,6 +57,7 @@ pub fn update(kms: &Kms<RealEnv>) {
     metrics::counter!("keyward_unsealed_evictions_total").absolute(cache.evictions);
     metrics::gauge!("keyward_audit_uncommitted_records")
         .set(kms.trails.uncommitted_records() as f64);
+    metrics::gauge!("keyward_audit_unstored_seconds").set(kms.trails.unstored_for());
     metrics::gauge!("keyward_audit_chain_broken")
         .set(f64::from(u8::from(kms.trails.is_chain_broken())));
     if let Some(facts) = &state.region {

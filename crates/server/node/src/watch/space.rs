@@ -11,9 +11,14 @@ use crate::config::Config;
 pub async fn watch(kms: Arc<Kms<RealEnv>>, config: Config) {
     let config = Arc::new(config);
     while !kms.node().is_stopped() {
-        let own = Arc::clone(&config);
-        let (is_in_reserve, disks) =
-            RealEnv.blocking(move || (crate::reserve::maintain(&own), measure(&own))).await;
+        let (own, trails) = (Arc::clone(&config), Arc::clone(&kms.trails));
+        let look = move || {
+            if let bytes @ 1.. = crate::reserve::shortage(&own) {
+                trails.release_stored(bytes);
+            }
+            (crate::reserve::maintain(&own), measure(&own))
+        };
+        let (is_in_reserve, disks) = RealEnv.blocking(look).await;
         kms.audit().set_in_reserve(is_in_reserve);
         kms.cluster.note_disks(disks);
         for (days, without_backup) in

@@ -7,7 +7,9 @@ use std::time::Duration;
 use keyward_api::{ActionRequest, Request};
 use keyward_audit::{Actor, TokenSubject};
 use keyward_authority::Issuer;
-use keyward_model::{AccountId, EntityKind, KeyId, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp};
+use keyward_model::{
+    AccountId, EntityKind, KeyId, KmsError, PrincipalArn, SERVICE_ARN_PREFIX, Timestamp,
+};
 use keyward_state::{AccessKey, SealedToken, Session, SessionKind, State, WebIdentity};
 
 use super::authorize::Decisions;
@@ -81,6 +83,12 @@ impl Caller {
             use_recorded: AtomicI64::new(0),
             sealed_secret: None,
         }
+    }
+
+    /// Adds the certificate's SHA-256, for audit records.
+    #[must_use]
+    pub fn with_fingerprint(self, fingerprint: &[u8; 32]) -> Self {
+        Self { actor: self.actor.with_fingerprint(fingerprint), ..self }
     }
 
     /// Adds when the certificate became valid.
@@ -256,7 +264,7 @@ pub struct OperatorCall<C = Arc<Caller>> {
     /// Whether an approver has confirmed that the holder of a new certificate made its key.
     pub(crate) is_holder_key: bool,
     /// Identifies the credential that the call issues or changes, as a member of its record's `responseElements`.
-    pub(crate) issued: Arc<parking_lot::Mutex<Option<(&'static str, String)>>>,
+    pub(crate) issued: Arc<parking_lot::Mutex<Vec<(&'static str, String)>>>,
     pub(crate) deadline: Duration,
 }
 
@@ -282,4 +290,29 @@ impl StandingCell {
         let all = [Standing::Unknown, Standing::InOwnAccount, Standing::AcrossAccounts];
         all[usize::from(self.0.load(std::sync::atomic::Ordering::Relaxed))]
     }
+}
+
+impl<C> OperatorCall<C> {
+    /// Adds a certificate that the call issues to its audit record.
+    pub(crate) fn note_certificate(&self, issued: &keyward_authority::IssuedCertificate) {
+        *self.issued.lock() = vec![
+            ("serialNumber", hex::encode(&issued.serial)),
+            ("fingerprint", hex::encode(keyward_authority::fingerprint(&issued.certificate))),
+        ];
+    }
+}
+
+/// A job's report releases key material, lets audit records go, and silences alerts. Under the
+/// two-person rule, an operator must not make that report alone, and only two can create a backup
+/// identity.
+pub(crate) fn require_job(call: &OperatorCall) -> Result<(), KmsError> {
+    let (state, caller) = (&call.state, &call.caller.principal);
+    if state.approval_rule().is_none() || state.principal(caller).is_some_and(|it| it.kinds.backup)
+    {
+        return Ok(());
+    }
+    Err(KmsError::access_denied(format!(
+        "User: {caller} cannot report a backup while the two-person rule is on: run the job with a backup \
+         identity (`keyward principal create --kind backup`)"
+    )))
 }

@@ -5,8 +5,9 @@ use keyward_api::ActionResponse;
 use keyward_api::actions::parameters as p;
 use keyward_api::responses::{EventPage, TrailStep};
 use keyward_audit::{Filter, Order, TokenFilter, event_name};
-use keyward_model::{EntityKind, ErrorCode, KeyId, KmsError, NodeId, Timestamp};
+use keyward_model::{EntityKind, ErrorCode, KeyId, KmsError, NodeId};
 use keyward_raft::NodeEnv;
+use keyward_state::State;
 use keyward_usage::{Gap, GapKind, time_text};
 
 use super::Analyses;
@@ -14,6 +15,7 @@ use crate::identities::context::ActionContext;
 use crate::messages::{TrailRequest, TrailResponse};
 use crate::resolve;
 use crate::trails::Trails;
+use crate::trails::history::{HistoryPage, removed_until};
 
 impl<E: NodeEnv> Analyses<E> {
     pub(crate) async fn lookup_events(
@@ -25,16 +27,14 @@ impl<E: NodeEnv> Analyses<E> {
         filter.name = filter.name.as_deref().map(|name| event_name(name).to_owned());
         filter.check()?;
         let period = (filter.since, filter.until);
-        let (token, is_known) = (filter.token.clone(), filter.check_unmatched());
-        let request = TrailRequest::Events(Box::new((ctx.account, filter, token)));
-        let (node, found) = self.ask_node(ctx, trails, request).await?;
-        let page = match found {
-            Some(TrailResponse::Page(page)) => Some(page),
-            _ => None,
-        };
-        let is_whole = page.as_ref().is_some_and(|page| page.damage.is_empty());
-        let ((nodes, not_covered), page) =
-            (self.coverage(ctx, node, is_whole, period), page.unwrap_or_default());
+        let (is_known, node) = (filter.check_unmatched(), self.node_of(ctx)?);
+        let timeout = self.host.remaining(ctx.deadline) * 3 / 4;
+        let HistoryPage { page, gaps: mut not_covered } =
+            trails.search_history(ctx.state, node, filter, timeout).await?;
+        not_covered.extend((!page.damage.is_empty()).then(|| unreadable(node)));
+        not_covered.extend(crashes(ctx.state, node));
+        not_covered.retain(|gap| gap.overlaps(period.0, period.1));
+        let nodes = Vec::from_iter(trails.all_nodes(ctx.state));
         // Only a service can put a name into a record that Keyward does not know.
         let has_services = || ctx.state.principals().any(|it| it.arn.kind() == EntityKind::Service);
         if is_known.is_err() && page.records.is_empty() && !has_services() {
@@ -53,10 +53,42 @@ impl<E: NodeEnv> Analyses<E> {
         trails: &Trails<E>,
     ) -> Result<ActionResponse, KmsError> {
         let continues = ctx.request.flag(p::Continue);
-        let (node, found) = self
-            .ask_node(ctx, trails, TrailRequest::VerifyFor { account: ctx.account, continues })
-            .await?;
-        let (nodes, not_covered) = self.coverage(ctx, node, found.is_some(), (None, None));
+        let (node, state) = (self.node_of(ctx)?, ctx.state);
+        let request = TrailRequest::VerifyFor { account: ctx.account, continues };
+        let timeout = self.host.remaining(ctx.deadline) * 3 / 4;
+        let found = match trails.read_trail(node, request, timeout).await {
+            Err(error)
+                if matches!(
+                    error.code,
+                    ErrorCode::NotFoundException | ErrorCode::ThrottlingException
+                ) =>
+            {
+                return Err(error);
+            }
+            // Any other error names addresses and files.
+            result => result.ok(),
+        };
+        let nodes = Vec::from_iter(self.host.node.members().iter().map(|member| member.node));
+        let mut not_covered = Vec::from_iter(found.is_none().then(|| unreadable(node)));
+        not_covered.extend(crashes(state, node));
+        if state.audit_chains().get(&node).is_some_and(|chain| chain.first > 1) {
+            let until = removed_until(state, node);
+            let period = until.map(|until| format!(", from before {}", time_text(until)));
+            let why = format!(
+                "retention has removed old records of node {node}{}",
+                period.unwrap_or_default()
+            );
+            not_covered.push(Gap::new(GapKind::Retention, node, why).during(None, until));
+        }
+        for former in trails.all_nodes(state).into_iter().filter(|it| !nodes.contains(it)) {
+            let until = state.removed_by(former);
+            let period = until.map(|until| format!(" from before {}", time_text(until)));
+            let why = format!(
+                "the records of the former node {former}{} are not verified: `keyward backup verify` checks their copy",
+                period.unwrap_or_default()
+            );
+            not_covered.push(Gap::new(GapKind::FormerMember, former, why).during(None, until));
+        }
         let status = match found {
             Some(TrailResponse::Verified(check)) if !check.findings.is_empty() => "broken",
             Some(TrailResponse::Verified(check)) if check.done => "intact",
@@ -66,75 +98,28 @@ impl<E: NodeEnv> Analyses<E> {
         Ok(TrailStep { node_id: node, nodes, not_covered, status: status.to_owned() }.into())
     }
 
-    /// Returns `None` instead of a node's error, which names addresses and files.
-    async fn ask_node(
-        &self,
-        ctx: &ActionContext<'_>,
-        trails: &Trails<E>,
-        request: TrailRequest,
-    ) -> Result<(NodeId, Option<TrailResponse>), KmsError> {
-        let node = match ctx.request.get(p::NodeId).and_then(|text| text.parse().ok()) {
+    fn node_of(&self, ctx: &ActionContext<'_>) -> Result<NodeId, KmsError> {
+        match ctx.request.get(p::NodeId).and_then(|text| text.parse().ok()) {
             None if ctx.request.get(p::Marker).is_some() => {
-                return Err(KmsError::validation("a Marker needs the NodeId of its response"));
+                Err(KmsError::validation("a Marker needs the NodeId of its response"))
             }
-            named => named.unwrap_or(self.host.node.id()),
-        };
-        match trails.read_trail(node, request, self.host.remaining(ctx.deadline) * 3 / 4).await {
-            Err(error)
-                if matches!(
-                    error.code,
-                    ErrorCode::NotFoundException | ErrorCode::ThrottlingException
-                ) =>
-            {
-                Err(error)
-            }
-            result => Ok((node, result.ok())),
+            named => Ok(named.unwrap_or(self.host.node.id())),
         }
     }
+}
 
-    /// Returns all nodes, and what the response of one does not cover.
-    fn coverage(
-        &self,
-        ctx: &ActionContext<'_>,
-        node: NodeId,
-        is_whole: bool,
-        (since, until): (Option<Timestamp>, Option<Timestamp>),
-    ) -> (Vec<NodeId>, Vec<Gap>) {
-        let (state, mut gaps) = (ctx.state, Vec::new());
-        if !is_whole {
-            let why =
-                format!("node {node} does not respond, or its trail is damaged: tell an operator");
-            gaps.push(Gap::new(GapKind::Unavailable, node, why));
-        }
-        if let Some(chain) = state.audit_chains().get(&node).filter(|chain| chain.first > 1) {
-            // The removed records are older than any head that follows them.
-            let next = chain.heads.iter().find(|head| head.sequence >= chain.first);
-            let until = next.map(|head| head.committed);
-            let period = until.map(|until| format!(", from before {}", time_text(until)));
-            let why = format!(
-                "retention has removed old records of node {node}{}",
-                period.unwrap_or_default()
-            );
-            gaps.push(Gap::new(GapKind::Retention, node, why).during(None, until));
-        }
-        for crash in state.losses().filter(|loss| loss.node == Some(node) && !loss.was_removed) {
+fn unreadable(node: NodeId) -> Gap {
+    let why = format!("node {node} does not respond, or its trail is damaged: tell an operator");
+    Gap::new(GapKind::Unavailable, node, why)
+}
+
+fn crashes(state: &State, node: NodeId) -> impl Iterator<Item = Gap> {
+    state.losses().filter(move |loss| loss.node == Some(node) && !loss.was_removed).map(
+        move |crash| {
             let why = format!("node {node} has crashed, and may lack its last records before that");
-            gaps.push(
-                Gap::new(GapKind::Crash, node, why)
-                    .during(None, Some(crash.wall_until.plus_days(1))),
-            );
-        }
-        let known: std::collections::BTreeSet<_> =
-            state.audit_chains().keys().chain(state.lost.keys()).copied().collect();
-        for former in known.into_iter().filter(|other| !self.host.node.has_member(*other)) {
-            let why = format!("only operators can read the records of the former node {former}");
-            let removed = state.removed_by(former);
-            gaps.push(Gap::new(GapKind::FormerMember, former, why).during(None, removed));
-        }
-        gaps.retain(|gap| gap.overlaps(since, until));
-        let nodes: Vec<_> = self.host.node.members().iter().map(|member| member.node).collect();
-        (nodes, gaps)
-    }
+            Gap::new(GapKind::Crash, node, why).during(None, Some(crash.wall_until.plus_days(1)))
+        },
+    )
 }
 
 impl ActionContext<'_> {

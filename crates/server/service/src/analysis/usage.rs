@@ -96,7 +96,7 @@ impl<E: NodeEnv> Analyses<E> {
         if let calls @ 1.. = calls_without_details {
             let why = format!(
                 "{calls} calls were counted without their key and principal, because an account \
-                 had too many combinations of them. The audit trail has them"
+                 had too many combinations of them. Search the audit trail for them"
             );
             gaps.push(Gap::new(GapKind::Summarized, None, why));
         }

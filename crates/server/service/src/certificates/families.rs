@@ -50,9 +50,10 @@ impl<E: NodeEnv> Certificates<E> {
         call: &OperatorCall,
         arn: PrincipalArn,
         create_as: Option<PrincipalKinds>,
-        certificate: (Vec<u8>, Timestamp),
+        issued: &keyward_authority::IssuedCertificate,
     ) -> Command {
-        *call.issued.lock() = Some(("serialNumber", hex::encode(&certificate.0)));
+        call.note_certificate(issued);
+        let certificate = (issued.serial.clone(), issued.not_after);
         let holders = match call.is_holder_key {
             true => Holders::default().with([&arn]),
             false => holders_of(&call.state, &call.caller).with([&arn]),
@@ -65,10 +66,11 @@ impl<E: NodeEnv> Certificates<E> {
     pub(crate) fn renewing_command(
         &self,
         call: &OperatorCall,
-        certificate: (Vec<u8>, Timestamp),
+        issued: &keyward_authority::IssuedCertificate,
         lifetime_seconds: Option<u32>,
     ) -> Command {
-        *call.issued.lock() = Some(("serialNumber", hex::encode(&certificate.0)));
+        call.note_certificate(issued);
+        let certificate = (issued.serial.clone(), issued.not_after);
         let (arn, renewed) = (call.caller.principal.clone(), call.caller.serial.clone());
         if on(Bug::RenewalOutlivesSource) {
             return Command::AddCertificate {

@@ -48,10 +48,7 @@ impl<E: NodeEnv> Certificates<E> {
             .await?
             .issue_until(signing_request, &arn, not_after, &*self.host.entropy, now)
             .map_err(|e| KmsError::validation(e.to_string()))?;
-        let certificate = (issued.serial.clone(), issued.not_after);
-        self.host
-            .change(call.deadline, self.renewing_command(&call, certificate, lifetime))
-            .await?;
+        self.host.change(call.deadline, self.renewing_command(&call, &issued, lifetime)).await?;
         Ok((issued, facts.ca_certificate.clone()))
     }
 }

@@ -7,8 +7,9 @@ use keyward_raft::NodeEnv;
 use keyward_state::{BackupCommand, Journal, JournalPosition, Lookup, State};
 
 use super::Cluster;
-use super::last_backup::{check_text, require_job};
+use super::last_backup::check_text;
 use crate::access::call::OperatorCall;
+use crate::access::call::require_job;
 use crate::errors::{internal_error, invalid_state};
 
 /// Under the rule, an idle Region makes a change this often, so that a dead job raises the alert.

@@ -11,7 +11,7 @@ use keyward_state::State;
 use super::Cluster;
 
 /// The names of all findings.
-pub const FINDINGS: [&str; 14] = [
+pub const FINDINGS: [&str; 15] = [
     BEHIND,
     AUDIT_DISK,
     TIME,
@@ -26,6 +26,7 @@ pub const FINDINGS: [&str; 14] = [
     STORE,
     KMIP,
     SPLITS,
+    UNSTORED,
 ];
 pub(super) const BEHIND: &str = "node-behind";
 const AUDIT_DISK: &str = "audit-disk-slow";
@@ -41,6 +42,7 @@ const UNMERGED: &str = "backup-unmerged";
 const STORE: &str = "backup-store-lost";
 const KMIP: &str = "kmip-certificate";
 const SPLITS: &str = "root-splits";
+const UNSTORED: &str = "audit-unstored";
 
 pub(super) const BEHIND_TEXT: &str =
     "it has not applied the latest changes: check its disk, and its link to the leader";
@@ -48,6 +50,8 @@ pub(super) const BEHIND_TEXT: &str =
 /// How long a fault may last before it becomes a finding. Links have a longer grace period.
 const GRACE: Duration = Duration::from_secs(5);
 const LINK_GRACE: Duration = Duration::from_secs(30);
+/// A job that follows stores a record within five seconds.
+const UNSTORED_MS_MAX: i64 = 60_000;
 /// Calls wait a little longer than this for a change.
 pub(super) const LAG_MAX: Duration = Duration::from_secs(2);
 
@@ -159,6 +163,13 @@ impl<E: NodeEnv> Cluster<E> {
         let is_unsynced = trail.is_some_and(|it| {
             seen.trail.is_late(it.checkpoint().head.sequence, it.next_sequence() - 1, now)
         });
+        // Without the rule, no job needs to follow.
+        let is_unstored = serves
+            && state.journal().is_required
+            && state.version() >= keyward_state::RegionVersion::STORED_TRAILS
+            && !state.is_rehearsal()
+            && (state.unstored_since(node.id()))
+                .is_some_and(|since| node.region_now().0 - since.0 > UNSTORED_MS_MAX);
         if seen.exclusions.0 < node.rejected_exclusions() {
             seen.exclusions = (node.rejected_exclusions(), Some(now));
         }
@@ -236,6 +247,14 @@ impl<E: NodeEnv> Cluster<E> {
                 }),
             ),
             (KMIP, Duration::ZERO, crate::certificates::kmip_port::fault(state, self.host.now())),
+            (
+                UNSTORED,
+                GRACE,
+                if_so(
+                    is_unstored,
+                    "its audit records of the last minute are in no backup: read the errors of the job, which needs --follow",
+                ),
+            ),
             (SPLITS, if is_alone { Duration::ZERO } else { GRACE }, self.split_fault(state, now - self.booted).filter(|_| serves)),
         ]
     }

@@ -156,9 +156,11 @@ impl<E: NodeEnv> Cluster<E> {
         let copy = self.certificates.authority(&state).await?.copy(&registered, &key, issued);
         let copy = copy.map_err(|e| internal_error("failed to sign a certificate", &e))?;
         let serial = hex::encode(&copy.serial);
+        let fingerprint = hex::encode(keyward_authority::fingerprint(&copy.certificate));
         let details = [
             ("principalArn", Value::Str(principal.arn.as_str())),
             ("serialNumber", Value::Str(&serial)),
+            ("fingerprint", Value::Str(&fingerprint)),
         ];
         self.host.audit.required_event(self.host.env(), "ClaimCertificate", "", &details).await?;
         Ok(ClaimedCertificate {

@@ -65,7 +65,7 @@ impl<E: NodeEnv> Cluster<E> {
                 "the validity of an invitation must be between one second and one day",
             ));
         }
-        let state = call.state;
+        let state = std::sync::Arc::clone(&call.state);
         let facts = state.region.as_ref().ok_or_else(not_initialized)?;
         self.until_registered(call.deadline).await?;
         let mut id = [0; 16];
@@ -84,6 +84,7 @@ impl<E: NodeEnv> Cluster<E> {
             .await?
             .issue_invitation(&request, id, not_after, &*self.host.entropy, self.host.now())
             .map_err(|e| internal_error("failed to sign an invitation", &e))?;
+        call.note_certificate(&issued);
         tracing::info!(by = %call.caller.principal, node, expires = expires.0, "a node was invited");
         Ok(InvitationBundle {
             region: facts.region.to_string(),

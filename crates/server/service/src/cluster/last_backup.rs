@@ -11,7 +11,7 @@ use keyward_state::{
 };
 
 use super::Cluster;
-use crate::access::call::OperatorCall;
+use crate::access::call::{OperatorCall, require_job};
 
 /// The longest location or reason, in bytes.
 const TEXT_BYTES_MAX: usize = 2048;
@@ -54,21 +54,6 @@ pub enum SinceBackup {
     Returned,
     /// The Region was started from old disks, and has only now found that out.
     BeganHistory,
-}
-
-/// A job's report releases key material, lets audit records go, and silences alerts. Under the
-/// two-person rule, an operator must not make that report alone, and only two can create a backup
-/// identity.
-pub(super) fn require_job(call: &OperatorCall) -> Result<(), KmsError> {
-    let (state, caller) = (&call.state, &call.caller.principal);
-    if state.approval_rule().is_none() || state.principal(caller).is_some_and(|it| it.kinds.backup)
-    {
-        return Ok(());
-    }
-    Err(KmsError::access_denied(format!(
-        "User: {caller} cannot report a backup while the two-person rule is on: run the job with a backup \
-         identity (`keyward principal create --kind backup`)"
-    )))
 }
 
 impl<E: NodeEnv> Cluster<E> {

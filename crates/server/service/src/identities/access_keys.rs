@@ -152,8 +152,9 @@ fn active_key<'a>(state: &'a State, id: &str) -> Option<&'a AccessKey> {
 
 /// Adds the access key's owner to the audit record, since the request names only the key's id.
 fn record_owner(call: &OperatorCall, id: &str) {
-    *call.issued.lock() =
-        call.state.access_key(id).map(|key| ("principalArn", key.principal.to_string()));
+    *call.issued.lock() = Vec::from_iter(
+        call.state.access_key(id).map(|key| ("principalArn", key.principal.to_string())),
+    );
 }
 
 fn has_token(key: &AccessKey, token: Option<&[u8]>) -> bool {
@@ -307,10 +308,10 @@ impl<E: NodeEnv> Identities<E> {
             obtained_by: crate::access::holders::holders_of(&state, &call.caller),
         };
         // Noted first, because the caller may disconnect.
-        *call.issued.lock() = Some(("accessKeyId", id.clone()));
+        *call.issued.lock() = vec![("accessKeyId", id.clone())];
         let created = self.host.change(call.deadline, command).await;
         if !crate::audit::may_have_changed(created.as_ref().err()) {
-            *call.issued.lock() = None;
+            call.issued.lock().clear();
         }
         created.map(|_| (id, secret))
     }

@@ -33,7 +33,7 @@ pub(super) fn opened(session: IssuedSession) -> Opening {
 impl<'a> ActionContext<'a> {
     /// Returns the seal that the caller asks to open, and its account: the one of the secret in the
     /// request, or else the one that the caller is a keeper of.
-    fn seal_to_open(&self) -> Option<(&'a AccountId, &'a BreakGlass)> {
+    pub(crate) fn seal_to_open(&self) -> Option<(&'a AccountId, &'a BreakGlass)> {
         let seals = self.state.break_glass();
         let Some(secret) = self.request.get(p::Secret) else {
             return seals.get_key_value(&self.account).filter(|_| self.is_keeper());

@@ -44,10 +44,9 @@ impl<E: NodeEnv> Identities<E> {
             Some(request) => Some(self.certificates.issue(&call.state, request, &arn, days).await?),
             None => None,
         };
-        let certificate = issued.as_ref().map(|issued| (issued.serial.clone(), issued.not_after));
-        let command = match certificate {
-            Some(certificate) => {
-                self.certificates.issuing_command(&call, arn.clone(), Some(kinds), certificate)
+        let command = match &issued {
+            Some(issued) => {
+                self.certificates.issuing_command(&call, arn.clone(), Some(kinds), issued)
             }
             None => Command::CreatePrincipal { arn: arn.clone(), kinds, certificate: None },
         };
@@ -69,9 +68,8 @@ impl<E: NodeEnv> Identities<E> {
         let arn = principal_arn(arn)?;
         let days = keyward_authority::validity_days(validity_days)?;
         let issued = self.certificates.issue(&call.state, signing_request, &arn, days).await?;
-        let certificate = (issued.serial.clone(), issued.not_after);
         self.host
-            .change(call.deadline, self.certificates.issuing_command(&call, arn, None, certificate))
+            .change(call.deadline, self.certificates.issuing_command(&call, arn, None, &issued))
             .await?;
         Ok(issued)
     }

@@ -35,6 +35,11 @@ pub(super) fn of_action(ctx: &ActionContext<'_>) -> Concern {
     let (action, own) = (ctx.request.action, ctx.requester.account());
     let is_operator = ctx.requester.identity.is_operator();
     let request = ctx.request.get(p::ApprovalId).and_then(|id| ctx.state.approvals().get(id));
+    // Shares open the seal that they belong to, whatever account the request names.
+    let sealed = match action.handler {
+        Handler::OpenBreakGlass => ctx.seal_to_open().map_or(own, |(account, _)| *account),
+        _ => ctx.account,
+    };
     let audience = match action.handler {
         _ if let Some(request) = request => return Concern::of(request),
         Handler::AssumeRole => {
@@ -46,11 +51,11 @@ pub(super) fn of_action(ctx: &ActionContext<'_>) -> Concern {
         Handler::SetApprovalRule | Handler::SetServiceScope => Audience::everybody(),
         // The name of a keeper from another account is not this account's to know.
         Handler::SealBreakGlass | Handler::OpenBreakGlass | Handler::CloseBreakGlass
-            if is_operator || own != ctx.account =>
+            if is_operator || own != sealed =>
         {
             Audience {
                 account: (!is_operator).then_some(own),
-                others: Others::Affected(vec![ctx.account]),
+                others: Others::Affected(vec![sealed]),
             }
         }
         _ if !is_operator => Audience::of(own),

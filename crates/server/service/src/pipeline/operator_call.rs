@@ -65,7 +65,7 @@ struct RpcCall<'a, 'h> {
     request: &'a OperatorRequest,
     caller: Option<&'a Caller>,
     handler: &'a ErasedHandler<'h>,
-    issued: &'a Mutex<Option<(&'static str, String)>>,
+    issued: &'a Mutex<Vec<(&'static str, String)>>,
     /// Set once the call is authorized.
     audience: OnceLock<Audience>,
 }
@@ -99,7 +99,7 @@ impl<E: NodeEnv> Kms<E> {
         handler: impl FnOnce(OperatorCall<C>) -> F + Clone + Send + Sync,
     ) -> Result<T, KmsError> {
         let (response, handler) = (&Mutex::new(None), &handler);
-        let issued = &Arc::new(Mutex::new(None));
+        let issued = &Arc::new(Mutex::new(Vec::new()));
         let erased = move |state, deadline, is_holder_key| -> BoxFuture<'_, Result<(), KmsError>> {
             response.lock().take();
             let call = OperatorCall {
@@ -284,9 +284,9 @@ impl<E: NodeEnv> Kind<E> for RpcCall<'_, '_> {
         let pairs: Vec<Pair<'_>> =
             parameters.iter().map(|(name, value)| (*name, Value::Str(value))).collect();
         let issued = self.issued.lock().clone();
-        let response = issued.as_ref().map(|(name, id)| [(*name, Value::Str(id))]);
+        let response = Vec::from_iter(issued.iter().map(|(name, id)| (*name, Value::Str(id))));
         put(&Record {
-            response: response.as_ref().map(|pairs| pairs.as_slice()),
+            response: (!response.is_empty()).then_some(&response),
             parameters: (!pairs.is_empty()).then_some(&pairs),
             failure: result.err(),
             audience: &self

@@ -215,6 +215,10 @@ impl<'a, E: NodeEnv, K: Kind<E>> PendingRecord<'a, E, K> {
             call.record(kms, result.as_ref(), &mut |_| Some(None));
             return result;
         };
+        if result.is_ok() && self.is_repeated_poll() {
+            recorded.store(true, Ordering::Relaxed);
+            return result;
+        }
         let append = |trail: &Trail| self.append(trail, coverage, result.as_ref());
         let first = append(trail);
         if first.as_ref().is_ok_and(AppendFuture::is_done) {
@@ -227,6 +231,16 @@ impl<'a, E: NodeEnv, K: Kind<E>> PendingRecord<'a, E, K> {
         }
         let changed = call.properties().changes && may_have_changed(result.as_ref().err());
         written.map_err(|error| audit_failed(&error, changed)).and(result)
+    }
+
+    /// Returns whether a backup job has made this call before, and the trail has a recent record of that.
+    fn is_repeated_poll(&self) -> bool {
+        let (host, super::Properties { name, caller, .. }) =
+            (&self.kms.host, self.call.properties());
+        let (super::CallName::Rpc(rpc), Some(caller)) = (name, caller) else { return false };
+        rpc.polled
+            && host.node.state().principal(&caller.principal).is_some_and(|it| it.kinds.backup)
+            && !self.kms.trails.polls.is_due((rpc.name, &caller.serial), host.boot_now())
     }
 
     fn is_permitted_change(&self) -> bool {

@@ -121,6 +121,7 @@ impl<E: NodeEnv> Trails<E> {
                     tracing::debug!(%error, "failed to commit the head of the audit chain")
                 }
             }
+            self.note_stored_trails().await;
             // Removal follows the applied state, so it never overtakes this node's own heads.
             if let Some(chain) = self.host.node.state().audit_chains().get(&self.host.node.id()) {
                 trail.allow_removal(chain.first);

@@ -61,8 +61,7 @@ impl<E: NodeEnv> Trails<E> {
         call: OperatorCall,
     ) -> Result<BTreeMap<NodeId, KnownTrail>, KmsError> {
         let state = call.state;
-        let members = self.host.node.members().into_iter().map(|member| member.node);
-        let nodes = members.chain(state.audit_chains().keys().chain(state.lost.keys()).copied());
+        let nodes = self.all_nodes(&state).into_iter();
         let trail = |node| known_trail(&state, node, self.host.node.has_member(node));
         Ok(nodes.map(|node| (node, trail(node))).collect())
     }
@@ -74,13 +73,33 @@ impl<E: NodeEnv> Trails<E> {
         node: NodeId,
         filter: Filter,
     ) -> Result<RecordPage, KmsError> {
-        let request = if filter.token.is_empty() {
-            TrailRequest::Query(Box::new(filter))
-        } else {
-            let token = filter.token.clone();
-            TrailRequest::QueryByToken(Box::new((filter, token)))
+        self.query_member(node, filter, self.host.remaining(call.deadline)).await
+    }
+
+    /// Like [`Self::query_audit_trail`], for the whole history of a member or a former one.
+    pub async fn query_audit_history(
+        &self,
+        call: OperatorCall,
+        node: NodeId,
+        filter: Filter,
+    ) -> Result<super::history::HistoryPage, KmsError> {
+        self.search_history(&call.state, node, filter, self.host.remaining(call.deadline) * 3 / 4)
+            .await
+    }
+
+    pub(super) async fn query_member(
+        &self,
+        node: NodeId,
+        filter: Filter,
+        timeout: Duration,
+    ) -> Result<RecordPage, KmsError> {
+        let token = filter.token.clone();
+        let request = match filter.account {
+            Some(account) => TrailRequest::Events(Box::new((account, filter, token))),
+            None if token.is_empty() => TrailRequest::Query(Box::new(filter)),
+            None => TrailRequest::QueryByToken(Box::new((filter, token))),
         };
-        match self.read_trail(node, request, self.host.remaining(call.deadline)).await? {
+        match self.read_trail(node, request, timeout).await? {
             TrailResponse::Page(page) => Ok(page),
             _ => Err(wrong_response(node)),
         }
@@ -171,6 +190,9 @@ impl<E: NodeEnv> Trails<E> {
             TrailRequest::Verify(check) => {
                 let check = self.verify_further(Searcher::Operator, *check, timeout).await?;
                 return Ok(TrailResponse::Verified(Box::new(check)));
+            }
+            TrailRequest::Store(request) => {
+                return self.serve_desk(request, timeout).await.map(TrailResponse::Store);
             }
             TrailRequest::Prune(pruning) => {
                 let deadline = self.host.boot_now() + keyward_model::limits::working_time(timeout);

@@ -1,5 +1,5 @@
-//! Decides which old audit segments may go: by their age, after a backup, or at an operator's
-//! request.
+//! Decides which old audit segments may go: by their age, after a backup, for lack of space, or at an
+//! operator's request.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -26,6 +26,21 @@ impl<E: NodeEnv> Trails<E> {
             && let Some(first) = self.first_kept(&state, pruning)
         {
             trail.release_before(first);
+        }
+    }
+
+    /// Removes the oldest segments that a store has, until `bytes` are freed. Blocks on the disk.
+    pub fn release_stored(&self, bytes: u64) {
+        let (Ok(state), Some(trail)) = (self.host.node.admit_now(), &self.host.audit.trail) else {
+            return;
+        };
+        // A trail that contradicts its heads is evidence, which its copy does not replace.
+        let is_sound = self.chain.lock().as_ref().is_some_and(|it| !it.broken);
+        let stored = state.stored_trails().get(&self.host.node.id());
+        if let Some(stored) = stored.filter(|_| is_sound && state.lost_stores().is_empty())
+            && let Err(error) = trail.release_bytes(bytes, stored.sequence.saturating_add(1))
+        {
+            tracing::warn!(%error, "cannot remove stored audit segments");
         }
     }
 

@@ -304,6 +304,7 @@ impl Tx<'_, State> {
             Command::ReplacePeerAuthority { region, certificate } => {
                 self.certificates().replace_peer_authority(region, certificate)
             }
+            Command::NoteStoredTrails(reports) => self.records().note_stored_trails(reports),
             Command::CommitAuditHead(commit) => self.records().commit_audit_head(commit),
             Command::RecordKeyUses { uses } => self.keys().record_key_uses(uses),
             Command::CreateAccessKey {

@@ -48,7 +48,7 @@ impl Loss {
         };
         let (since, until) = (time_text(self.since), time_text(self.until));
         let message = format!(
-            "{what}, so calls from {since} to {until} may be missing. The audit trail has them"
+            "{what}, so calls from {since} to {until} may be missing. A search of the audit trail shows which were recorded"
         );
         Gap::new(kind, self.node, message)
             .during(Some(self.since), Some(Timestamp(self.until.0.saturating_add(1))))
@@ -160,7 +160,7 @@ impl RecordsPart {
         Some(shifted(head.committed, -unsent.head_offset_ms))
     }
 
-    fn has_left(&self, node: NodeId) -> bool {
+    pub(super) fn has_left(&self, node: NodeId) -> bool {
         self.was_removed(node) || self.lost.contains_key(&node)
     }
 

@@ -3,6 +3,7 @@
 pub(crate) mod audit_chain;
 pub(crate) mod authors;
 pub(crate) mod losses;
+mod stored_trails;
 mod totals;
 pub(crate) mod usage;
 
@@ -19,6 +20,7 @@ use crate::tables::{Declaration, Schema};
 pub use self::audit_chain::{AuditChain, AuditCommit, AuditHead};
 pub use self::authors::{Author, AuthoredChange};
 pub use self::losses::Loss;
+pub use self::stored_trails::{STORED_TRAILS_MAX, StoredTrail};
 pub use self::usage::UsageBatch;
 
 /// This part of the state: its own rows and indexes, with all earlier parts nested inside.
@@ -28,6 +30,7 @@ pub struct RecordsPart {
     authored: RedBlackTreeMapSync<u64, AuthoredChange>,
     /// The audit chains of members and former members.
     audit_chains: Arc<BTreeMap<NodeId, Arc<AuditChain>>>,
+    stored_trails: Arc<BTreeMap<NodeId, StoredTrail>>,
     usage: RecentUsage,
 }
 
@@ -48,6 +51,7 @@ pub(crate) const ROWS: &[Declaration] = &[
     usage::LifetimeRows::DECLARATION,
     authors::AuthorsTable::DECLARATION,
     audit_chain::AuditChainsTable::DECLARATION,
+    stored_trails::StoredTrailsRow::DECLARATION,
 ];
 
 pub(crate) fn check(state: &RecordsPart, found: &mut Found) {

@@ -48,6 +48,23 @@ impl Trail {
         }
     }
 
+    /// Removes the oldest segments that together have `bytes`, as far as their records are before `first_kept`.
+    /// Blocks on the disk.
+    pub fn release_bytes(&self, bytes: u64, first_kept: u64) -> Result<(), ReadError> {
+        let (mut freed, dir) = (0, &self.0.config.dir);
+        for pair in self.segments()?.windows(2).take_while(|pair| pair[1] <= first_kept) {
+            if freed >= bytes {
+                break;
+            }
+            let opened = keyward_audit::segment::open(&*self.0.files, dir, pair[0]);
+            // The archiver has just removed it, so the caller's figure is outdated.
+            let Ok(length) = opened.and_then(|(_, file)| file.length()) else { break };
+            freed += length;
+            self.release_before(pair[1]);
+        }
+        Ok(())
+    }
+
     /// Writes and syncs all records that were appended so far, unless the trail is failing. Blocks
     /// on the disk.
     pub fn flush(&self) {
@@ -82,7 +99,11 @@ impl Trail {
         filter: &Filter,
         goes_on: &dyn Fn() -> bool,
     ) -> Result<RecordPage, ReadError> {
-        let sequences = filter.sequences.clone().unwrap_or_else(|| 1..self.next_sequence());
+        // A search without an end must not run after the records of its own pages.
+        let sequences = match filter.sequences.clone().unwrap_or(1..u64::MAX) {
+            open if open.end == u64::MAX => open.start..self.next_sequence(),
+            sequences => sequences,
+        };
         read_page(&self.0, filter, sequences, goes_on)
     }
 

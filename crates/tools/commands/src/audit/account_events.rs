@@ -3,7 +3,7 @@
 use keyward_api::actions::{calls, parameters as p};
 use keyward_api::responses::EventPage;
 use keyward_client::{Client, DetailedError};
-use keyward_model::NodeId;
+use keyward_model::{NodeId, Timestamp};
 use keyward_usage::{Gap, GapKind};
 use serde_json::Value;
 
@@ -27,8 +27,9 @@ pub struct AccountEvents<'a> {
     left: usize,
     /// The present page of each node.
     pages: Vec<EventPage>,
-    /// What the search could not cover so far.
-    pub gaps: Vec<Gap>,
+    gaps: Vec<Gap>,
+    /// The time of the last event, unless the search has passed all.
+    reached: Option<Timestamp>,
 }
 
 impl<'a> AccountEvents<'a> {
@@ -42,7 +43,15 @@ impl<'a> AccountEvents<'a> {
         let request = request
             .optional(p::NewestFirst, is_newest_first.then_some(true))
             .optional(p::MaxItems, Some(limit.min(PAGE_EVENTS)));
-        Self { client, request, is_newest_first, left: limit, pages: Vec::new(), gaps: Vec::new() }
+        Self {
+            client,
+            request,
+            is_newest_first,
+            left: limit,
+            pages: Vec::new(),
+            gaps: Vec::new(),
+            reached: None,
+        }
     }
 
     /// Returns the next event, as JSON in CloudTrail's shape.
@@ -69,7 +78,19 @@ impl<'a> AccountEvents<'a> {
         let pages = self.pages.iter().enumerate();
         let fronts = pages.filter_map(|(at, page)| Some((time_of(page.events.front()?), at)));
         let next = if self.is_newest_first { fronts.max() } else { fronts.min() };
+        self.reached = next.as_ref().and_then(|((time, ms), _)| {
+            Some(Timestamp(super::parse_time(time).ok()?.0 + i64::try_from(ms.unwrap_or(0)).ok()?))
+        });
         Ok(next.and_then(|(_, at)| self.pages[at].events.pop_front()))
+    }
+
+    /// Returns what the search does not cover of the period that it has passed.
+    pub fn gaps(&self) -> Vec<Gap> {
+        let (since, until) = match self.is_newest_first {
+            true => (self.reached, None),
+            false => (None, self.reached.map(|at| Timestamp(at.0 + 1))),
+        };
+        self.gaps.iter().filter(|gap| gap.overlaps(since, until)).cloned().collect()
     }
 
     /// Returns a gap that a later search may not have: a node that is down, or a damaged trail.

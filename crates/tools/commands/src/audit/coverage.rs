@@ -30,8 +30,8 @@ pub fn other_nodes(heads: &RegionHeads, nodes: &BTreeSet<NodeId>) -> Vec<Gap> {
         let until = heads.member_until.get(node).map(|at| Timestamp(at.0 + RUNS_AFTER_REMOVAL_MS));
         let period = until.map_or(String::new(), |until| format!(" before {}", time_text(until)));
         let message = format!(
-            "the records of former member {node}{period} are not included: use --directory with \
-             its files. If it ran on after its removal, they also have later calls that it rejected"
+            "the records of former member {node}{period} are not included: `keyward audit query` \
+             searches their backup, and --directory its files. If it ran on after its removal, they also have later calls that it rejected"
         );
         Gap::new(GapKind::FormerMember, *node, message).during(None, until)
     };

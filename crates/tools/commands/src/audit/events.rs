@@ -80,9 +80,5 @@ pub async fn events(connect: &ConnectArgs, args: EventsArgs) -> Result<(), Failu
             "no events match. A filter needs a complete value, such as an ARN or DisabledException"
         );
     }
-    args.strictness.report(&search.gaps)?;
-    match search.outage().is_some() {
-        true => Err(Failure::new("the result may be incomplete: see the warnings")),
-        false => Ok(()),
-    }
+    args.strictness.report_of_trails(&search.gaps())
 }

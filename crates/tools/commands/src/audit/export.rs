@@ -24,7 +24,7 @@ use super::remote::{NodeRecords, RegionHeads, verify_node};
 use super::signing::FileSigner;
 use super::verify::verify_directory;
 use super::{POLL_INTERVAL, TimeRange, format_time, parse_time};
-use crate::gaps::Strictness;
+use crate::gaps::{Strictness, incomplete, lacks_records};
 
 /// The options of `keyward audit export`.
 #[derive(Args)]
@@ -120,16 +120,15 @@ pub async fn export(connect: &ConnectArgs, args: ExportArgs) -> Result<(), Failu
         errln!("warning: the export has no records: check --since and --until");
     }
     print_fields(connect.output, &summary.fields(connect.output));
-    args.strictness.report(&summary.not_covered)?;
-    if wants_all && summary.not_covered.iter().any(|gap| gap.kind == GapKind::FormerMember) {
-        return Err(Failure::new(
-            "the export was written, but lacks the records of former members",
-        )
-        .next(
-            "export their files with --directory. To accept the gap, name the nodes with --node",
-        ));
+    // Whoever names the nodes wants no former member.
+    let is_wanted = |gap: &&Gap| wants_all || gap.kind != GapKind::FormerMember;
+    let reported = args.strictness.report(&summary.not_covered);
+    match summary.not_covered.iter().filter(is_wanted).any(lacks_records) {
+        true => Err(incomplete().about("the export was written").next(
+            "export the other records with --directory, from `keyward backup fetch --audit`. To leave out former members, name the nodes with --node",
+        )),
+        false => reported,
     }
-    Ok(())
 }
 
 impl Export {

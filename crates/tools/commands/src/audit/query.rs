@@ -1,26 +1,33 @@
-//! `keyward audit query`: searches the trails of all nodes, or one directory.
+//! `keyward audit query`: searches the trails of all nodes, of a store, or one directory.
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use clap::Args;
-use futures_util::future::join_all;
-use keyward_audit::{Filter, Order, RealFiles, SUMMARY_EVENT, event_time, node_of, read};
-use keyward_client::Client;
+use futures_util::{StreamExt, stream};
+use keyward_audit::read::list;
+use keyward_audit::{
+    Filter, Order, RealFiles, SUMMARY_EVENT, TrailEntry, event_time, node_of, read,
+};
 use keyward_model::{NodeId, Timestamp};
 use keyward_terminal::output::{Format, errln};
 use keyward_terminal::{ConnectArgs, Failure, with_spinner};
 use keyward_usage::{Gap, GapKind};
 
 use super::coverage::{self, time_of};
-use super::remote::{NodeRecords, RegionHeads};
+use super::remote::about_node;
+use super::sources::{FoundPage, TrailSource};
 use super::{Printer, RecordFilter, TimeRange, configured_directory};
 use crate::LocalNode;
 use crate::gaps::Strictness;
 
-/// The options of `keyward audit query`.
+/// How many trails are read at a time.
+const NODES_AT_ONCE: usize = 8;
+
+/// The options of a search in the trails of several nodes.
 #[derive(Args)]
-pub struct QueryArgs {
+pub struct SearchArgs {
     #[command(flatten)]
     matching: RecordFilter,
     #[command(flatten)]
@@ -31,17 +38,32 @@ pub struct QueryArgs {
     /// Print the newest records first
     #[arg(long)]
     newest: bool,
-    /// Ids of the nodes, separated by commas [default: all members]
-    #[arg(long, value_delimiter = ',', conflicts_with_all = ["directory", "config"])]
+    /// Ids of the nodes, separated by commas [default: all, also former ones]
+    #[arg(long, value_delimiter = ',')]
     node: Vec<NodeId>,
-    /// Read the files in this directory, and call no node
+    #[command(flatten)]
+    strictness: Strictness,
+}
+
+/// The options of `keyward audit query`.
+#[derive(Args)]
+pub struct QueryArgs {
+    #[command(flatten)]
+    search: SearchArgs,
+    /// Call no node, and read the files in this directory: a node's, a backup store, or that of `keyward backup fetch --audit`
     #[arg(long, value_name = "DIR")]
     directory: Option<PathBuf>,
     /// Read the files of the node with this configuration file, and call no node
     #[arg(long, value_name = "FILE")]
     config: Option<PathBuf>,
-    #[command(flatten)]
-    strictness: Strictness,
+}
+
+/// What a search reads.
+pub enum Target<'a> {
+    /// The files of one node.
+    Directory(&'a Path),
+    /// The trails of several nodes.
+    Trails(&'a dyn TrailSource),
 }
 
 /// Prints records up to the limit.
@@ -79,10 +101,33 @@ impl Results {
     }
 }
 
-pub async fn query(
+pub(super) async fn query(
     connect: &ConnectArgs,
     node: &dyn LocalNode,
     args: QueryArgs,
+) -> Result<(), Failure> {
+    let directory = match (args.directory, args.config) {
+        (Some(directory), _) => directory,
+        (None, Some(config)) => configured_directory(node, &config)?,
+        (None, None) => {
+            return search(connect, Target::Trails(&connect.operator()?), args.search).await;
+        }
+    };
+    if !list(&RealFiles, &directory).map_err(Failure::from_error)?.is_empty() {
+        if !args.search.node.is_empty() {
+            return Err(Failure::usage("these files are those of one node").next("omit --node"));
+        }
+        return search(connect, Target::Directory(&directory), args.search).await;
+    }
+    let stored = node.stored_trails(&directory)?;
+    search(connect, Target::Trails(&*stored), args.search).await
+}
+
+/// Prints the matching records, and what the search does not cover.
+pub async fn search(
+    connect: &ConnectArgs,
+    target: Target<'_>,
+    args: SearchArgs,
 ) -> Result<(), Failure> {
     let order = if args.newest { Order::NewestFirst } else { Order::OldestFirst };
     let printer = args.matching.printer(connect.output);
@@ -91,15 +136,10 @@ pub async fn query(
         order,
         ..args.matching.filter(connect).await?
     })?;
-    let directory = match (args.directory, args.config) {
-        (Some(directory), _) => Some(directory),
-        (None, Some(config)) => Some(configured_directory(node, &config)?),
-        (None, None) => None,
-    };
     let mut results = Results { printer, filter, lines: 0, last: None };
-    let mut gaps = match directory {
-        Some(directory) => query_directory(&mut results, &directory)?,
-        None => query_nodes(&mut results, &connect.operator()?, &args.node).await?,
+    let mut gaps = match target {
+        Target::Directory(directory) => query_directory(&mut results, directory)?,
+        Target::Trails(source) => query_nodes(&mut results, source, &args.node).await?,
     };
     let Filter { since, until, .. } = results.summaries(None);
     gaps.retain(|gap| gap.overlaps(since, until));
@@ -115,11 +155,7 @@ pub async fn query(
             errln!("nothing was found, but the search does not cover all calls");
         }
     }
-    args.strictness.report(&gaps)?;
-    if gaps.iter().all(|gap| gap.kind != GapKind::Unavailable) {
-        return Ok(());
-    }
-    Err(Failure::new("the result may be incomplete: see the warnings").next("keyward audit verify"))
+    args.strictness.report_of_trails(&gaps)
 }
 
 /// Prints the records of a directory, and returns what they do not cover.
@@ -152,61 +188,89 @@ fn query_directory(results: &mut Results, directory: &Path) -> Result<Vec<Gap>, 
     Ok(gaps)
 }
 
+/// The matching records of one node. Holds one page at a time.
+struct Cursor {
+    node: NodeId,
+    page: VecDeque<TrailEntry>,
+    next: Option<Filter>,
+    gaps: Vec<Gap>,
+}
+
+impl Cursor {
+    fn new(node: NodeId, filter: Filter) -> Self {
+        Self { node, page: VecDeque::new(), next: Some(filter), gaps: Vec::new() }
+    }
+
+    /// Fetches pages until there is a record, or no further page.
+    async fn fill(&mut self, source: &dyn TrailSource) {
+        while self.page.is_empty()
+            && let Some(filter) = self.next.take()
+        {
+            let found = source.page(self.node, filter.clone()).await.unwrap_or_else(|failure| {
+                let gap = Gap::new(
+                    GapKind::Unavailable,
+                    self.node,
+                    about_node(self.node, failure.message()),
+                );
+                FoundPage { gaps: vec![gap], ..FoundPage::default() }
+            });
+            self.page = found.records.into();
+            self.next = found.remaining.map(|rest| Filter { sequences: Some(rest), ..filter });
+            for gap in found.gaps {
+                // The end of a stored trail can move between two pages.
+                self.gaps.retain(|it| {
+                    *it != gap && (it.since.is_none() || it.until.is_some() || it.kind != gap.kind)
+                });
+                self.gaps.push(gap);
+            }
+        }
+    }
+}
+
 /// Prints the records of the nodes, merged by time, and returns what they do not cover.
 async fn query_nodes(
     results: &mut Results,
-    client: &Client,
+    source: &dyn TrailSource,
     wanted: &[NodeId],
 ) -> Result<Vec<Gap>, Failure> {
-    let (selected, filter) =
-        (RegionHeads::fetch(client).await?.select(wanted), results.filter.clone());
-    let mut nodes: Vec<_> =
-        selected.iter().map(|node| NodeRecords::new(*node, filter.clone())).collect();
+    let (known, mut gaps) = with_spinner("listing the trails", source.nodes()).await?;
+    let selected = if wanted.is_empty() { known } else { wanted.iter().copied().collect() };
+    gaps.retain(|gap| gap.node.is_none_or(|node| selected.contains(&node)));
+    let is_newest_first = results.filter.order == Order::NewestFirst;
+    let mut nodes =
+        Vec::from_iter(selected.iter().map(|it| Cursor::new(*it, results.filter.clone())));
     let mut printed = vec![None; nodes.len()];
     while results.room() > 0 {
-        if nodes.iter().any(NodeRecords::needs_page) {
-            let pages: Vec<_> = nodes.iter_mut().map(|node| node.fill(client)).collect();
-            with_spinner("searching", join_all(pages)).await;
+        if nodes.iter().any(|it| it.page.is_empty() && it.next.is_some()) {
+            let pages =
+                stream::iter(&mut nodes).for_each_concurrent(NODES_AT_ONCE, |it| it.fill(source));
+            with_spinner("searching", pages).await;
         }
         let fronts = nodes
             .iter()
             .enumerate()
-            .filter_map(|(at, node)| Some((event_time(&node.page.front()?.json), at)));
-        let next = if filter.order == Order::NewestFirst { fronts.max() } else { fronts.min() };
+            .filter_map(|(at, node)| Some((event_time(&node.page.front()?.line), at)));
+        let next = if is_newest_first { fronts.max() } else { fronts.min() };
         let Some((_, at)) = next else { break };
         if let Some(record) = nodes[at].page.pop_front() {
-            results.print(&record.json);
+            results.print(&record.line);
             printed[at] = (results.room() == 0).then_some(record.sequence);
         }
     }
-    let (heads, results) = (&RegionHeads::fetch(client).await?, &*results);
-    let of_nodes = nodes.into_iter().zip(printed).map(|(records, printed)| async move {
-        let unread = printed.or(records.page.front().map(|record| record.sequence));
-        gaps_of(client, heads, records, results.summaries(unread)).await
+    let results = &*results;
+    let of_nodes = nodes.into_iter().zip(printed).map(|(searched, printed)| async move {
+        let Cursor { node, page, mut gaps, .. } = searched;
+        if gaps.iter().all(|gap| gap.kind != GapKind::Unavailable) {
+            let unread = printed.or(page.front().map(|record| record.sequence));
+            let mut summaries = Cursor::new(node, results.summaries(unread));
+            summaries.fill(source).await;
+            gaps.extend(summaries.page.front().map(|_| coverage::summarized(node)));
+            gaps.extend(summaries.gaps.into_iter().filter(|gap| gap.kind == GapKind::Unavailable));
+        }
+        gaps
     });
-    let mut gaps = with_spinner("searching", join_all(of_nodes)).await.concat();
-    gaps.extend(coverage::crashes(heads, &selected));
-    if wanted.is_empty() {
-        gaps.extend(coverage::other_nodes(heads, &selected));
-    }
+    gaps.extend(
+        with_spinner("searching", stream::iter(of_nodes).buffered(NODES_AT_ONCE).concat()).await,
+    );
     Ok(gaps)
-}
-
-/// Returns what the search on one node does not cover.
-async fn gaps_of(
-    client: &Client,
-    heads: &RegionHeads,
-    searched: NodeRecords,
-    summaries: Filter,
-) -> Vec<Gap> {
-    let (node, mut problems, mut gaps) = (searched.node, searched.problems, Vec::new());
-    if problems.is_empty() {
-        let mut summaries = NodeRecords::new(node, summaries);
-        summaries.fill(client).await;
-        gaps.extend(summaries.page.front().map(|_| coverage::summarized(node)));
-        problems = summaries.problems;
-    }
-    gaps.extend(coverage::removed_on(client, heads, node).await);
-    gaps.extend(problems.into_iter().map(|why| Gap::new(GapKind::Unavailable, node, why)));
-    gaps
 }

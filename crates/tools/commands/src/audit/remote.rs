@@ -30,9 +30,7 @@ pub struct RegionHeads {
 
 impl RegionHeads {
     pub async fn fetch(client: &Client) -> Result<Self, Failure> {
-        let request = v1::GetAuditHeadsRequest {};
-        let response = client.call(request).await?;
-        Self::of(response)
+        Self::of(client.call(v1::GetAuditHeadsRequest::default()).await?)
     }
 
     pub fn of(response: v1::GetAuditHeadsResponse) -> Result<Self, Failure> {
@@ -107,6 +105,7 @@ pub fn query_request(node: NodeId, filter: Filter) -> v1::QueryAuditTrailRequest
         newest_first: filter.order == Order::NewestFirst,
         issuer: filter.token.issuer,
         subject: filter.token.subject,
+        whole_history: false,
     }
 }
 
@@ -123,10 +122,6 @@ impl NodeRecords {
     pub fn new(node: NodeId, filter: Filter) -> Self {
         let next = Some(query_request(node, filter));
         Self { node, page: VecDeque::new(), problems: BTreeSet::new(), next }
-    }
-
-    pub fn needs_page(&self) -> bool {
-        self.page.is_empty() && self.next.is_some()
     }
 
     /// Fetches pages until there is a record, or no further page.

@@ -17,6 +17,7 @@ use serde::Serialize;
 
 use super::{TimeRange, parse_time};
 use crate::access::Request;
+use crate::gaps::{incomplete, lacks_records};
 use crate::save::Destinations;
 
 /// The options of `keyward audit review`.
@@ -30,7 +31,7 @@ pub struct ReviewArgs {
     /// Id of the account (operators only) [default: your own]
     #[arg(long)]
     account: Option<AccountId>,
-    /// Exit with status 1 if the review does not cover all calls, for example after retention
+    /// Exit with status 1 if the review may not cover all calls, for example after a crash
     #[arg(long)]
     strict: bool,
 }
@@ -46,6 +47,8 @@ pub struct Review {
     /// What the verification has found on each node.
     trails: BTreeMap<NodeId, String>,
     not_covered: BTreeSet<String>,
+    #[serde(skip)]
+    lacks_records: bool,
     not_included: String,
     sets: Vec<BTreeSet<String>>,
     assumable_by: BTreeMap<String, SetId>,
@@ -83,10 +86,10 @@ impl Review {
             let node = step.node_id;
             progress(review.keys.len(), format!("verifying the audit trail of node {node}"))?;
             review.trails.insert(node, step.status.to_owned());
-            let gaps = step.not_covered.into_iter();
-            review
-                .not_covered
-                .extend(gaps.filter(|gap| gap.overlaps(since, until)).map(|gap| gap.message));
+            for gap in step.not_covered.into_iter().filter(|gap| gap.overlaps(since, until)) {
+                review.lacks_records |= lacks_records(&gap);
+                review.not_covered.insert(gap.message);
+            }
             let is_running = step.status == "running";
             let mut nodes = step.nodes.into_iter();
             let next = is_running
@@ -176,9 +179,12 @@ pub async fn review(connect: &ConnectArgs, args: ReviewArgs) -> Result<(), Failu
         }
     }
     review.not_covered.iter().for_each(|gap| errln!("warning: not covered: {gap}"));
-    if !review.verifies() {
+    if review.trails.values().any(|status| status == "broken") {
         return Err(Failure::new("the audit trail does not verify on every node")
             .next("ask an operator to run `keyward audit verify`"));
+    }
+    if review.lacks_records {
+        return Err(incomplete());
     }
     match args.strict && !review.not_covered.is_empty() {
         true => Err(Failure::new("the review is incomplete: see the warnings")),

@@ -68,7 +68,7 @@ pub(crate) async fn aliases_of(visit: &Visit, keys: BTreeSet<&str>) -> aliases::
 }
 
 async fn heads(operator: &Actor) -> Result<RegionHeads, Problem> {
-    let response = operator.rpc(v1::GetAuditHeadsRequest {}).await?;
+    let response = operator.rpc(v1::GetAuditHeadsRequest::default()).await?;
     RegionHeads::of(response).map_err(Problem::unreadable)
 }
 

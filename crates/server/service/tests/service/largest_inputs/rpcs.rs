@@ -159,6 +159,15 @@ async fn of_backups(grpc: &Grpc<'_>) {
     let found: v1::GetRecoveryKeyResponse = decode(call!(grpc, GetRecoveryKeyRequest));
     call!(grpc, RemoveRecoveryKeyRequest, fingerprint = found.recovery_key.unwrap().fingerprint);
     call!(grpc, QueryAuditTrailRequest, node_id = 1_u64, limit = 1000);
+    let stored = |node_id| v1::StoredTrail { node_id, sequence: 1, time_ms: 1 };
+    call!(grpc, ReportStoredTrailsRequest, trails = Vec::from_iter((1..=1000).map(stored)));
+    call!(
+        grpc,
+        ServeStoredTrailsRequest,
+        search_id = 1_u64,
+        answer = vec![b' '; 250_000],
+        continues = true
+    );
     call!(grpc, VerifyAuditTrailRequest, node_id = 1_u64);
     call!(grpc, PruneAuditTrailRequest, node_id = 1_u64, keep_days = 1_u32, without_backup = true);
 }

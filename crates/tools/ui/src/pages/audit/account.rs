@@ -81,11 +81,11 @@ async fn events(visit: &Visit, criteria: &Criteria) -> Result<Html, Problem> {
     };
     Ok(html! {
         (remarks(visit, criteria))
-        (not_covered(&search.gaps))
+        (not_covered(&search.gaps()))
         @if !rows.is_empty() {
             section.card #records { (table(&COLUMNS[..5], rows.iter().map(cells))) }
         } @else if older.is_none() {
-            section.card { (nothing(visit, criteria, !search.gaps.is_empty())) }
+            section.card { (nothing(visit, criteria, !search.gaps().is_empty())) }
         }
         @if let Some(time) = older {
             p.muted {
@@ -113,7 +113,7 @@ pub(crate) async fn export(visit: &Visit) -> Outcome {
     if let (true, Err(error)) = (content.is_empty(), criteria.filter.check_unmatched()) {
         return Err(Problem::invalid(error.message.to_string()));
     }
-    let disposition = match search.gaps.is_empty() {
+    let disposition = match search.gaps().is_empty() {
         true => "attachment; filename=events.jsonl",
         false => "attachment; filename=events-partial.jsonl",
     };

@@ -52,7 +52,7 @@ impl CertificateUses {
             uses.by_serial.entry(serial.to_owned()).or_insert(time);
             uses.reached = (count == EVENTS_MAX).then_some(time);
         }
-        Ok(Self { has_gaps: !search.gaps.is_empty(), ..uses })
+        Ok(Self { has_gaps: !search.gaps().is_empty(), ..uses })
     }
 
     pub fn describe(&self, serial: &str) -> Html {

@@ -1,0 +1,23 @@
+//! Limits the records of the calls that a backup job repeats all the time. Each would give it something to copy.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use parking_lot::Mutex;
+
+const INTERVAL: Duration = Duration::from_secs(3600);
+
+/// When this node has last recorded each such RPC of each certificate.
+#[derive(Default)]
+pub(crate) struct Polls(Mutex<BTreeMap<(&'static str, Vec<u8>), Duration>>);
+
+impl Polls {
+    /// Returns whether a call needs a record, and takes that for written.
+    pub(crate) fn is_due(&self, (rpc, serial): (&'static str, &[u8]), now: Duration) -> bool {
+        let mut recorded = self.0.lock();
+        recorded.retain(|_, at| now < *at + INTERVAL);
+        let known = recorded.len();
+        recorded.entry((rpc, serial.to_vec())).or_insert(now);
+        recorded.len() > known
+    }
+}
