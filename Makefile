@@ -10,7 +10,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-beside bench-restart bench-unlock bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-stored bench-beside bench-restart bench-unlock bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -289,6 +289,10 @@ bench-fit: build $(VENV)/long-ready
 # Measure the disk and the searches of a compressed audit trail; fails if a target is missed.
 bench-trail: build $(VENV)/long-ready
 	$(PYTHON) benches/trail.py $(RELEASE)/keyward
+
+# Measure what following the audit trail costs, and a search of 10 million stored records; fails if a limit is missed.
+bench-stored: build $(VENV)/long-ready
+	$(PYTHON) benches/stored.py $(RELEASE)/keyward
 
 # Compare the cost of calls with a build of 0.9.0.
 bench-beside: build $(VENV)/long-ready

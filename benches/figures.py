@@ -173,6 +173,12 @@ BENCHMARKS = [
         ["make", "bench-trail"],
     ),
     Benchmark(
+        "stored",
+        "The trail in the store",
+        "One node serves 10,000 calls a second, in turn with and without a job that follows it. The store is a directory.",
+        ["make", "bench-stored"],
+    ),
+    Benchmark(
         "review",
         "An access review",
         "One node, 10,000 keys and 1,000 users, each with a policy of its own. Every user has access to every key.\n"

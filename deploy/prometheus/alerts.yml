@@ -54,7 +54,7 @@ groups:
       description: Two clusters accept changes for one Region. Decide which one stays, and stop the other.
       manual: operate/emergencies.md#the-majority-is-lost
   - alert: KeywardLastingFault
-    expr: keyward_finding{finding=~"node-behind|changes-stalled|region-time|audit-disk-slow|root-splits|stored-material|kmip-certificate"}
+    expr: keyward_finding{finding=~"node-behind|changes-stalled|region-time|audit-disk-slow|root-splits|stored-material|audit-unstored|kmip-certificate"}
       == 1
     for: 1m
     labels:
@@ -162,7 +162,8 @@ groups:
     annotations:
       summary: The {{ $labels.directory }} disk of {{ $labels.instance }} in {{ $labels.kms_region }} will be full
         within four days
-      description: Enlarge the disk, or set `audit.compress` and `audit.keep_backed_up_days`.
+      description: 'Enlarge the disk, or run a backup job: a node removes the audit files that a store has before
+        its disk is full.'
       manual: govern/audit.md#files
   - alert: KeywardDiskUnwritable
     expr: max_over_time(keyward_disk_unwritable[6m]) == 1 unless on (kms_region, instance) keyward_serving == 1

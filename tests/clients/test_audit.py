@@ -142,8 +142,8 @@ def test_query_merges_all_nodes(region):
     for bad in ["--outcome good", "--key-id alias/a", "--key-id 1234abcd",
                 "--since 2026-02-01 --until 2026-01-01", "--node 1 --directory ."]:
         region.run(f"audit query {bad}", status=2)
-    assert "no intact audit segment" in region.run("audit query --directory .", status=1).stderr
-    assert "not a member" in region.run("audit query --node 9", status=1).stderr
+    assert "has no audit trail" in region.run("audit query --directory .", status=1).stderr
+    assert "knows no node 9" in region.run("audit query --node 9", status=7).stderr
 
 
 def test_query_reads_several_pages(region):
@@ -271,7 +271,7 @@ def test_forgeries_on_stopped_nodes_stay_visible(binary):
     with start(binary) as region:
         # Compression and retention keep the chain.
         with region.down(3):
-            assert "node 3 does not respond" in region.run("audit query", status=1).stderr
+            assert "node 3 does not respond" in region.run("audit query", status=7).stderr
             assert [node["Status"] for node in region.verify(status=1)] == ["intact", "intact", "not checked"]
             text = re.sub(r"segment_bytes = \d+", "segment_bytes = 4096\nkeep_bytes = 10000", region.config(3).read_text())
             region.config(3).write_text(text.replace("compress = false", "compress = true"))

@@ -263,7 +263,8 @@ def test_retention_leaves_a_gap_only_in_its_own_period(binary, tmp_path):
 
         with pytest.raises(AssertionError, match="retention has removed old records of node 2"):
             region.operator_text("audit", "events", "--strict")
-        assert "retention has removed" in str(region.operator("audit", "review")["NotCovered"])
+        with pytest.raises(AssertionError, match="retention has removed old records of node 2"):
+            region.operator("audit", "review")
         since = f"{datetime.datetime.now(datetime.UTC) + datetime.timedelta(days=3):%F}"
         region.operator_text("audit", "events", "--strict", "--since", since)
 

@@ -160,8 +160,8 @@ def test_a_strict_search_passes_for_the_time_since_a_restore(binary, tmp_path):
     with site.restored() as (_, app):
         operator = operator_of(app)
         operator(f"policy attach KeywardAuditor {app.user}")
-        assert "former member" in operator.run("audit query --strict", status=1).stderr
-        app.run("audit events --strict", status=1)
+        assert "former member" in operator.run("audit query", status=7).stderr
+        app.run("audit events", status=7)
 
         def passes(person, command):
             since = datetime.datetime.now(datetime.UTC).isoformat()

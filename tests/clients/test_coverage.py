@@ -13,6 +13,8 @@ from support import REGION, Regions, wait_until
 from test_access_commands import Person
 from test_audit import start
 
+INCOMPLETE = 7
+
 
 def kinds(gaps):
     return {(gap["Kind"], gap["Node"]) for gap in gaps}
@@ -73,11 +75,14 @@ def test_crashes_retention_and_former_members(binary):
 
         # Retention removes the first records of node 3.
         early = region.query("--node 2 --newest --limit 1")[0]["eventTime"]
-        wait_until(lambda: region.use(3) or region.query(f"--node 3 --until {early}") == [])
-        assert "retention has removed" in region.run(f"audit query --until {early} --strict", status=1).stderr
-        assert "retention has removed" in region.run(f"audit query --directory {region.segments(3)[0].parent}").stderr
+        wait_until(lambda: region.use(3) or region.query(f"--node 3 --until {early}", status=None) == [])
+        assert "retention has removed" in region.run(f"audit query --until {early}", status=INCOMPLETE).stderr
+        assert (
+            "retention has removed"
+            in region.run(f"audit query --directory {region.segments(3)[0].parent}", status=INCOMPLETE).stderr
+        )
         assert ("Retention", 3) in kinds(json.loads(region.run("audit verify").stdout)["NotCovered"])
-        assert ("Retention", 3) in kinds(export(region, "early", f"--until {early}"))
+        assert ("Retention", 3) in kinds(export(region, "early", f"--until {early}", status=INCOMPLETE))
         assert region.run("audit query --since 9999-01-01 --strict").stderr == ""
 
         # Node 2 leaves with a call that it has not sent.
@@ -90,10 +95,10 @@ def test_crashes_retention_and_former_members(binary):
         region.run("cluster remove 2")
         wait_until(lambda: ("FormerMember", 2) in kinds(usage_gaps(region)))
         assert "node 2 is a former member" in region.run(f"key last-usage {region.key}").stdout
-        assert "former member 2" in region.run("audit query --strict", status=1).stderr
+        assert "node 2 is a former member" in region.run("audit query", status=INCOMPLETE).stderr
         assert "former member 2" in region.run(f"explain {'0' * 32}", status=None).stderr
-        assert ("FormerMember", 2) in kinds(export(region, "former", status=1))
-        assert ("FormerMember", 2) in kinds(export(region, "accepted", "--node 1,3"))
+        assert ("FormerMember", 2) in kinds(export(region, "former", status=INCOMPLETE))
+        assert ("FormerMember", 2) in kinds(export(region, "accepted", "--node 1"))
         assert export(region, "later", "--since 9999-01-01") == []
 
 

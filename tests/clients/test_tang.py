@@ -86,7 +86,9 @@ def test_a_volume_opens_until_its_name_is_disabled_also_with_a_former_key(site, 
     after = listed(site, "db-1")
     assert after["LastUnlock"] and after["Thumbprint"] == rotated != before["Thumbprint"] and after["Keys"] == 6
     assert len(json.loads(ask(address, f"/db-1/adv/{before['Thumbprint']}")[1])["signatures"]) == 2
-    assert site.records("DeriveSharedSecret", "alias/tang/db-1/", "user/tang", "tang-reports/machine=127.0.0.1;name=db-1 ")
+    assert site.records(
+        "DeriveSharedSecret", "alias/tang/db-1/", "user/tang", "tang-reports/machine=127.0.0.1;name=db-1 "
+    )
     assert 'served address=127.0.0.1 name=db-1 action="unlock"' in site.server.output()
     assert "no name 'db'" in site.fails("tang disable db", status=1)
 
