@@ -20,8 +20,8 @@ import support  # type: ignore[import-not-found]
 COST_RATIO_MAX, DELAY_SECONDS_MAX, SEARCH_RATIO_MAX = 1.03, 5.0, 2.0
 ROUNDS = 6
 # A steady rate, because a node that the job pushes aside would serve larger batches, which cost less.
-STEADY = "bench --operation=encrypt --rate=10000 --duration=8s --warm-up=0s"
-FLOOD = "bench --operation=encrypt --streams --duration=10s --warm-up=0s"
+STEADY = "bench --mix=encrypt --rate=10000 --duration=8s --warm-up=0s"
+FLOOD = "bench --mix=encrypt --streams --duration=10s --warm-up=0s"
 # The records stand for a day, so an hour is this part of them.
 HOURS = 24
 

@@ -4,6 +4,7 @@ import contextlib
 import datetime
 import hashlib
 import json
+import re
 import shutil
 import ssl
 
@@ -196,8 +197,7 @@ def test_a_search_skips_other_times_and_names_what_it_cannot_read(binary, tmp_pa
 
 def test_a_node_near_its_reserve_removes_only_stored_records_which_auditors_still_find(binary, tmp_path):
     def restart(settings):
-        settings = f"[audit]\nsegment_bytes = 4096\n{settings}\n"
-        config.write_text(text.replace("[audit]\n", settings) if "[audit]" in text else text + settings)
+        config.write_text(re.sub(r"\[audit\][^[]*", f"[audit]\nsegment_bytes = 4096\n{settings}\n\n", text))
         site.freeze()
         site.start_again()
 

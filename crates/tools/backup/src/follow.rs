@@ -148,19 +148,20 @@ impl Job<'_> {
         }
     }
 
-    /// Only a run knows that the store is this Region's, and only it can begin a trail again. So each one is
-    /// followed by a new look at the store.
+    /// Only a run can begin a trail again, so each one is followed by a new look at the store. The base shows that the
+    /// store is this Region's.
     async fn follow_trails(&self) -> Infallible {
         let (mut runs, mut asked) = (self.runs.subscribe(), None);
         let mut complaints = Complaints::new("audit records are not stored");
-        drop(runs.changed().await);
         loop {
             self.until_base(true).await;
+            // The first run copies the trails that the store lacks.
+            let is_run_due = (*runs.borrow_and_update() > 0).then_some(&self.is_run_due);
             let follow = async {
                 let store = self.args.open(self.connect)?;
                 trails::follow::follow(
                     (self.connect, &store),
-                    (&self.is_run_due, &mut asked),
+                    (is_run_due, &mut asked),
                     &mut complaints,
                 )
                 .await

@@ -193,7 +193,9 @@ impl Store {
     pub fn read<'a>(&'a self, name: &'a str, limit: u64) -> Call<'a, Option<Vec<u8>>> {
         Box::pin(async move {
             match &self.0 {
-                Backend::Directory(directory) => directory.read(name, limit),
+                Backend::Directory(directory) => {
+                    directory.aside(name, move |it, name| it.read(name, limit)).await
+                }
                 Backend::Bucket(bucket) => bucket.read(name, limit).await,
             }
         })
@@ -275,7 +277,7 @@ impl Store {
     pub fn delete<'a>(&'a self, name: &'a str) -> Call<'a, ()> {
         Box::pin(async move {
             match &self.0 {
-                Backend::Directory(directory) => directory.delete(name),
+                Backend::Directory(directory) => directory.aside(name, Directory::delete).await,
                 Backend::Bucket(bucket) => bucket.delete(name).await,
             }
         })

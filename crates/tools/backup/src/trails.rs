@@ -25,6 +25,7 @@ use keyward_model::NodeId;
 use keyward_proto::v1;
 use keyward_terminal::Failure;
 
+use self::joining::Joined;
 use self::objects::{Folders, Listing, Writer};
 use crate::layout;
 use crate::layout::{TrailName, newest_trail};
@@ -83,9 +84,11 @@ async fn join_all(store: &Store, heads: &RegionHeads, report: &mut Report) -> Re
             Ok(())
         };
         // The copy from a member makes up for a failure, and the pieces stay.
-        let flaw = joining::join(store, (*trail, objects), put)
-            .await
-            .unwrap_or_else(|it| Some(it.to_string()));
+        let flaw = match joining::join(store, (*trail, objects), put).await {
+            Ok(Joined::All | Joined::Outdated) => None,
+            Ok(Joined::Some(flaw)) => Some(flaw),
+            Err(failure) => Some(failure.to_string()),
+        };
         report.warnings.extend(flaw.filter(|_| !is_member));
     }
     Ok(())

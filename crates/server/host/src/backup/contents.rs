@@ -10,7 +10,7 @@ use keyward_backup::catalog::{StoreCatalog, Trust};
 use keyward_backup::layout::{TrailName, Trails};
 use keyward_backup::manifest::Manifest;
 use keyward_backup::store::{Object, Store, file_failure};
-use keyward_backup::trails::joining;
+use keyward_backup::trails::joining::{self, Joined};
 use keyward_backup::trails::objects::{self, Finished, Folders, TrailObjects};
 use keyward_backup::{layout, parts};
 use keyward_terminal::output::format_time;
@@ -19,6 +19,9 @@ use keyward_terminal::{AtomicFile, Columns, ConnectArgs, Exit, Failure, Fields, 
 
 use super::StoreArgs;
 use super::chain::{Chain, Choice};
+
+/// How often a trail is listed while runs change it.
+const LISTINGS_MAX: usize = 3;
 
 /// The options of `keyward backup fetch`.
 #[derive(Args)]
@@ -139,19 +142,18 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
     let mut flaws = Vec::new();
     if let Some(directory) = &args.audit {
         let mut written = Vec::new();
-        for (name, objects) in &objects::list(&store, Folders::OF_STORE).await? {
+        for (name, mut objects) in objects::list(&store, Folders::OF_STORE).await? {
             if objects.files.is_empty() && objects.pieces.is_empty() {
                 continue;
             }
             let target = directory.join(name.to_string());
+            flaws.extend(fetch_pieces(&store, (name, &mut objects), &target).await?);
             fetch_trail(&store, &objects.files, &target).await?;
-            let flaw = fetch_pieces(&store, (*name, objects), &target).await?;
-            flaws.extend(flaw);
             let fetched = Store::in_directory(directory)?;
             for (span, file) in
                 objects.spans.values().filter_map(|it| Some((it, objects.files.get(&it.first)?)))
             {
-                let label = span.label(Folders::FETCHED, *name, file.bytes);
+                let label = span.label(Folders::FETCHED, name, file.bytes);
                 if !fetched.has(&label).await? {
                     fetched.add(&label, b"").await?;
                 }
@@ -175,19 +177,33 @@ pub async fn fetch(connect: &ConnectArgs, args: &FetchArgs) -> Result<(), Failur
     }
 }
 
-/// Writes the files that the next run will make of a trail's pieces. Returns why that leaves some out.
+/// Writes the files that the next run will make of a trail's pieces. Returns why that leaves some out. If a run is
+/// faster, `objects` gets the files that it has made, so fetch those afterwards.
 pub async fn fetch_pieces(
     store: &Store,
-    trail: (TrailName, &TrailObjects),
+    (name, objects): (TrailName, &mut TrailObjects),
     directory: &Path,
 ) -> Result<Option<String>, Failure> {
+    std::fs::create_dir_all(directory).map_err(file_failure("create", directory))?;
     let write = async |file: Finished| {
         let path = directory.join(SegmentCopy::name(file.first));
         let target = AtomicFile::with_mode(&path, 0o600).map_err(file_failure("write", &path))?;
         target.draft().0.write_all(&file.bytes).map_err(file_failure("write", &path))?;
         target.commit().map_err(file_failure("write", &path))
     };
-    joining::join(store, trail, write).await
+    for _ in 0..LISTINGS_MAX {
+        match joining::join(store, (name, objects), &write).await? {
+            Joined::All => return Ok(None),
+            Joined::Some(flaw) => return Ok(Some(flaw)),
+            Joined::Outdated => {
+                *objects = objects::list(store, Folders::OF_STORE)
+                    .await?
+                    .remove(&name)
+                    .unwrap_or_default();
+            }
+        }
+    }
+    Ok(Some(format!("the newest objects of {name} keep vanishing")))
 }
 
 pub async fn fetch_trail(

@@ -140,7 +140,7 @@ pub async fn verify(connect: &ConnectArgs, args: &VerifyArgs) -> Result<(), Fail
             is_required: is_newest && witnesses.nodes().any(|node| node == name.node),
         };
         let verified =
-            verify_trail(&store, (*name, &objects), (record, signed), live, &mut findings);
+            verify_trail(&store, (*name, objects), (record, signed), live, &mut findings);
         let checked = match verified.await {
             Err(failure) if is_archived(&failure) => {
                 archived.push(name.to_string());
@@ -279,14 +279,16 @@ struct Signed {
 
 async fn verify_trail(
     store: &Store,
-    (name, objects): (TrailName, &TrailObjects),
+    (name, mut objects): (TrailName, TrailObjects),
     (record, signed): (TrailRecord, Signed),
     live: Option<(&CommittedHeads, bool)>,
     findings: &mut Findings,
 ) -> Result<CheckedTrail, Failure> {
-    let (known, files) = (findings.len(), &objects.files);
+    let known = findings.len();
     let temporary = tempfile::tempdir().map_err(file_failure("write to", &std::env::temp_dir()))?;
     let directory = temporary.path().to_owned();
+    findings.extend(fetch_pieces(store, (name, &mut objects), &directory).await?);
+    let files = &objects.files;
     match store.local_path(&name.folder()).filter(|_| !files.is_empty()) {
         // Verification also looks at files that are no segments.
         Some(folder) => {
@@ -294,6 +296,7 @@ async fn verify_trail(
                 let first = entry.file_name().to_str().and_then(SegmentCopy::first_in_name);
                 if first.is_none_or(|first| files.contains_key(&first)) {
                     let link = directory.join(entry.file_name());
+                    drop(std::fs::remove_file(&link));
                     std::os::unix::fs::symlink(entry.path(), &link)
                         .map_err(file_failure("write", &link))?;
                 }
@@ -301,7 +304,6 @@ async fn verify_trail(
         }
         None => fetch_trail(store, files, &directory).await?,
     }
-    findings.extend(fetch_pieces(store, (name, objects), &directory).await?);
     // A search skips a file by its label.
     for (first, label) in &objects.spans {
         let content = std::fs::read(directory.join(SegmentCopy::name(*first)))

@@ -215,7 +215,7 @@ impl<'a, E: NodeEnv, K: Kind<E>> PendingRecord<'a, E, K> {
             call.record(kms, result.as_ref(), &mut |_| Some(None));
             return result;
         };
-        if result.is_ok() && self.is_repeated_poll() {
+        if self.is_repeated_poll(result.as_ref().err()) {
             recorded.store(true, Ordering::Relaxed);
             return result;
         }
@@ -233,14 +233,18 @@ impl<'a, E: NodeEnv, K: Kind<E>> PendingRecord<'a, E, K> {
         written.map_err(|error| audit_failed(&error, changed)).and(result)
     }
 
-    /// Returns whether a backup job has made this call before, and the trail has a recent record of that.
-    fn is_repeated_poll(&self) -> bool {
+    /// Returns whether a backup job has made this call with this outcome before, and the trail has a recent record of that.
+    fn is_repeated_poll(&self, error: Option<&KmsError>) -> bool {
         let (host, super::Properties { name, caller, .. }) =
             (&self.kms.host, self.call.properties());
         let (super::CallName::Rpc(rpc), Some(caller)) = (name, caller) else { return false };
         rpc.polled
             && host.node.state().principal(&caller.principal).is_some_and(|it| it.kinds.backup)
-            && !self.kms.trails.polls.is_due((rpc.name, &caller.serial), host.boot_now())
+            && !self
+                .kms
+                .trails
+                .polls
+                .is_due((rpc.name, error.map(|it| it.code.name()), &caller.serial), host.boot_now())
     }
 
     fn is_permitted_change(&self) -> bool {

@@ -180,10 +180,13 @@ impl<E: NodeEnv> Trails<E> {
                     time_text(it.time)
                 )
             });
-            return Ok(whole(&format!(
-                "no backup job with --follow answers{}",
-                known.unwrap_or_default()
-            )));
+            let mut found =
+                whole(&format!("no backup job with --follow answers{}", known.unwrap_or_default()));
+            // Under the backup rule, a job will be back.
+            if reported.is_some() && state.journal().is_required {
+                found.gaps.iter_mut().for_each(|gap| gap.kind = GapKind::Unavailable);
+            }
+            return Ok(found);
         };
         // The job is not trusted to decide what an account may see.
         if let Some(account) = filter.account {

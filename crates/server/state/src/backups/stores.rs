@@ -69,6 +69,7 @@ impl Tx<'_, BackupsPart> {
         // A restore from one store must know of the others.
         if !all.is_empty() && all.iter().all(|it| it.store != record.store) {
             self.await_this_change();
+            self.records().doubt_stored_trails();
         }
         all.retain(|it| (&it.store, &it.job) != (&record.store, &record.job));
         all.push(record.clone());
@@ -82,6 +83,7 @@ impl Tx<'_, BackupsPart> {
     }
 
     pub(crate) fn forget_store(&mut self, store: &str) {
+        self.records().doubt_stored_trails();
         let mut all = self.state.store_records().to_vec();
         all.retain(|it| it.store != store);
         self.put_store_records(all);

@@ -59,6 +59,15 @@ impl RecordsPart {
 }
 
 impl Tx<'_, RecordsPart> {
+    /// Forgets how far the members' trails are stored, because that store may be gone. Its job says it again.
+    pub(crate) fn doubt_stored_trails(&mut self) {
+        let mut all = self.state.stored_trails().clone();
+        all.retain(|node, _| self.state.has_left(*node));
+        if all.len() < self.state.stored_trails.len() {
+            self.put_stored_trails(all);
+        }
+    }
+
     pub(crate) fn note_stored_trails(&mut self, reports: &[StoredTrail]) -> Outcome {
         let mut all = self.state.stored_trails().clone();
         let news = reports.iter().filter(|it| self.state.extends_stored_trail(it));

@@ -52,6 +52,16 @@ impl Directory {
         self.root.join(name)
     }
 
+    /// Works on an object on a blocking thread, so that a slow disk delays no other loop of the job.
+    pub(crate) async fn aside<T: Send + 'static>(
+        &self,
+        name: &str,
+        work: impl FnOnce(&Self, &str) -> T + Send + 'static,
+    ) -> T {
+        let (own, name) = (Self::new(self.root.clone()), name.to_owned());
+        RealEnv.blocking(move || work(&own, &name)).await
+    }
+
     /// Gives what root has just created to the owner of the store, whose job could not use it otherwise.
     fn hand_over(&self, new: &File) -> io::Result<()> {
         if !rustix::process::geteuid().is_root() {

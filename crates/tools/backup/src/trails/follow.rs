@@ -149,9 +149,10 @@ async fn heads(client: &Client) -> Result<BTreeMap<NodeId, ChainHead>, Failure> 
 }
 
 /// Follows all members until the Region or the store's listing fails. A slow node delays no other.
+/// Without `is_run_due`, it only continues the trails that the store has.
 pub async fn follow(
     (connect, store): (&ConnectArgs, &Store),
-    (is_run_due, asked): (&Notify, &mut Option<Duration>),
+    (is_run_due, asked): (Option<&Notify>, &mut Option<Duration>),
     complaints: &mut Complaints,
 ) -> Result<Infallible, Failure> {
     let client = &connect.operator()?;
@@ -175,7 +176,7 @@ pub async fn follow(
         {
             let new = || Follower {
                 trail: TrailName { node, part: 1 },
-                last: Some(ChainHead::default()),
+                last: is_run_due.map(|_| ChainHead::default()),
                 tried: 0,
             };
             let mut follower = idle.remove(&node).unwrap_or_else(new);
@@ -185,7 +186,8 @@ pub async fn follow(
                     copies.push(async move { (follower.copy(means, last, head).await, follower) });
                     continue;
                 }
-                None if head.sequence > 0
+                None if let Some(is_run_due) = is_run_due
+                    && head.sequence > 0
                     && asked.is_none_or(|at| RealEnv.boot_now() >= at + RUN_INTERVAL) =>
                 {
                     *asked = Some(RealEnv.boot_now());

@@ -36,20 +36,30 @@ fn append(writer: &mut Writer, piece: &CopyContent) -> Result<bool, Failure> {
     Ok(true)
 }
 
-/// Passes `store_file` the files that the pieces after the last file give. Returns why later pieces do not continue them.
+/// How joining has ended.
+pub enum Joined {
+    /// No piece is left.
+    All,
+    /// The later pieces do not continue the chain, for this reason.
+    Some(String),
+    /// A run has joined the pieces since the listing.
+    Outdated,
+}
+
+/// Passes `store_file` the files that the pieces after the last file give.
 pub async fn join(
     store: &Store,
     (trail, objects): (TrailName, &TrailObjects),
     mut store_file: impl AsyncFnMut(Finished) -> Result<(), Failure>,
-) -> Result<Option<String>, Failure> {
+) -> Result<Joined, Failure> {
     let end = objects.last_file().map_or(0, |it| it.last);
     if objects.pieces.iter().all(|(span, _)| span.last <= end) {
-        return Ok(None);
+        return Ok(Joined::All);
     }
     let mut writer = None;
     if let Some(file) = objects.files.values().next_back() {
         let Some(last) = objects::read(store, &file.name).await?.and_then(|it| it.last()) else {
-            return Ok(Some(format!("{} is damaged", store.url(&file.name))));
+            return Ok(Joined::Some(format!("{} is damaged", store.url(&file.name))));
         };
         writer = Some(Writer::after(trail.node, last));
     }
@@ -67,8 +77,9 @@ pub async fn join(
             ));
             break;
         }
-        // Another run has joined it meanwhile.
-        let Some(content) = objects::read(store, &piece.name).await? else { break };
+        let Some(content) = objects::read(store, &piece.name).await? else {
+            return Ok(Joined::Outdated);
+        };
         let before = ChainHead { sequence: span.first - 1, hash: content.previous };
         let writer = writer.get_or_insert_with(|| Writer::after(trail.node, before));
         // A piece of another job may have the same records.
@@ -86,7 +97,7 @@ pub async fn join(
             store_file(file).await?;
         }
     }
-    Ok(flaw)
+    Ok(flaw.map_or(Joined::All, Joined::Some))
 }
 
 /// Labels the files that have no label, and deletes the pieces and labels that nothing needs. Updates `listing`.
@@ -96,8 +107,9 @@ pub async fn tidy(store: &Store, listing: &mut Listing) -> Result<(), Failure> {
             objects.files.iter().rev().filter(|(first, _)| !objects.spans.contains_key(first));
         for (first, file) in Vec::from_iter(unlabelled.take(LABELS_MAX)) {
             let content = match objects::read(store, &file.name).await {
+                // Archives begin with the oldest files. A search reads a file without a label, and names its failure.
                 Err(failure) if is_archived(&failure) => break,
-                content => content?,
+                content => content.unwrap_or_default(),
             };
             if let Some(span) =
                 content.as_ref().and_then(Span::of).map(|it| Span { first: *first, ..it })

@@ -34,6 +34,7 @@ struct Source {
     sequences: Range<u64>,
     /// Its earliest and its latest time, if they are known without reading it.
     times: Option<(Timestamp, Timestamp)>,
+    written: Timestamp,
 }
 
 impl Source {
@@ -110,7 +111,12 @@ impl StoredTrails {
             }
             let end = end.unwrap_or(first.saturating_add(1)).min(next.unwrap_or(u64::MAX));
             let times = span.map(|it| (it.since, it.until));
-            sources.push(Source { name: file.name.clone(), sequences: first..end, times });
+            sources.push(Source {
+                name: file.name.clone(),
+                sequences: first..end,
+                times,
+                written: file.modified,
+            });
         }
         let in_files =
             sources.first().zip(sources.last()).map(|(a, b)| a.sequences.start..b.sequences.end);
@@ -126,6 +132,7 @@ impl StoredTrails {
                     name: piece.name.clone(),
                     sequences,
                     times: Some((span.since, span.until)),
+                    written: piece.modified,
                 });
             }
         }
@@ -228,6 +235,8 @@ impl StoredTrails {
                 if !is_whole || !is_readable {
                     let flaw = flaw.or((!is_readable).then(|| "a line is no record".to_owned()));
                     let (since, until) = times(Some(at)).unzip();
+                    // A file is younger than its records, unless the clocks differ by more than a day.
+                    let until = until.or(sources.iter().map(|it| it.written.plus_days(1)).max());
                     page.found.missing.push(missing(since, until, flaw));
                 }
             }

@@ -218,9 +218,9 @@ impl Cursor {
             self.next = found.remaining.map(|rest| Filter { sequences: Some(rest), ..filter });
             for gap in found.gaps {
                 // The end of a stored trail can move between two pages.
-                self.gaps.retain(|it| {
-                    *it != gap && (it.since.is_none() || it.until.is_some() || it.kind != gap.kind)
-                });
+                let is_end =
+                    |it: &Gap| it.kind == gap.kind && it.since.is_some() && it.until.is_none();
+                self.gaps.retain(|it| *it != gap && !(is_end(it) && is_end(&gap)));
                 self.gaps.push(gap);
             }
         }
