@@ -10,7 +10,7 @@ SHELL := /bin/sh
 .PHONY: test test-long test-timing long-binaries reference book
 .PHONY: test-binaries test-surface surface test-rust test-crates test-region costs test-loom test-sim
 .PHONY: test-clients test-operations test-parity test-other-clients test-stored-data test-integrations parity
-.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-stored bench-beside bench-restart bench-unlock bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
+.PHONY: check fmt clippy docs scripts deny advisories bench-names bench bench-quick bench-s3 bench-pods bench-console bench-restore bench-follow bench-strain bench-fit bench-trail bench-stored bench-lost bench-beside bench-restart bench-unlock bench-kmip bench-tang bench-review screenshot chaos fuzz sim clean
 
 VENV ?= target/venv
 BOTO3_VENV ?= target/venv-boto3
@@ -293,6 +293,10 @@ bench-trail: build $(VENV)/long-ready
 # Measure what following the audit trail costs, and a search of 10 million stored records; fails if a limit is missed.
 bench-stored: build $(VENV)/long-ready
 	$(PYTHON) benches/stored.py $(RELEASE)/keyward
+
+# Destroy nodes under load, and measure which audit records go with them; fails if a limit is missed.
+bench-lost: build $(VENV)/long-ready target/programs/ready
+	$(PYTHON) benches/lost.py $(RELEASE)/keyward
 
 # Compare the cost of calls with a build of 0.9.0.
 bench-beside: build $(VENV)/long-ready

@@ -179,6 +179,14 @@ BENCHMARKS = [
         ["make", "bench-stored"],
     ),
     Benchmark(
+        "lost",
+        "The records of lost nodes",
+        "Three clients encrypt on three nodes. One node is destroyed, and then the others with the job. For each kind of"
+        " store, a row has\nthe greatest age of a call that a search lacks afterwards, in 20 Regions. The outage is"
+        " tried once, and ends a minute before.",
+        ["make", "bench-lost"],
+    ),
+    Benchmark(
         "review",
         "An access review",
         "One node, 10,000 keys and 1,000 users, each with a policy of its own. Every user has access to every key.\n"

@@ -12,6 +12,7 @@ import pytest
 from backup_seaweedfs import SECRET, seaweedfs
 from follow_support import protected
 from mock_s3 import mock_s3
+from pod_fleet import grpc_ports, metric
 from support import ACCOUNT, REGION, wait_until
 
 INCOMPLETE = 7
@@ -160,6 +161,23 @@ def test_a_job_catches_up_after_its_store_was_away(binary, tmp_path):
             away.rename(job.store / "audit-recent")
             until_stored(job, made)
         assert stored(job) == made and job.trails()["node-1"]["Status"] == "intact"
+
+
+def test_records_that_stay_out_of_the_store_fail_the_check(binary, tmp_path):
+    def is_reported():
+        return "in no backup: read the errors" in site.run("cluster status --check", status=None).stdout
+
+    with protected(binary, tmp_path) as site:
+        job, key, [port] = site.job, site.new_key(), grpc_ports(site.env)
+        with job.following():
+            site.enable_rule()
+        call(site, key, 1)
+        wait_until(lambda: metric(port, "keyward_audit_unstored_seconds") > 0)
+        site.regions.advance_clock(minutes=2)
+        wait_until(is_reported)
+        assert metric(port, "keyward_audit_unstored_seconds") > 60 and not site.works("cluster status --check")
+        with job.following():
+            wait_until(lambda: not is_reported() and metric(port, "keyward_audit_unstored_seconds") < 60)
 
 
 def test_a_search_skips_other_times_and_names_what_it_cannot_read(binary, tmp_path):
