@@ -117,6 +117,12 @@ class Job:
         assert result.returncode == status, result.stdout + result.stderr
         return result.stdout + result.stderr
 
+    def run_unmerged(self, *options: str, **env: str) -> None:
+        """Stores a backup of a Region that lacks something of its store. That is the run's only problem."""
+        result = self.call("backup", "run", *options, **env)
+        [problem] = json.loads(result.stdout)["Problems"]
+        assert result.returncode == 1 and "lacks keys or revocations" in problem
+
     def snapshots(self) -> list[str]:
         return [snapshot["Name"] for snapshot in self("list")["Snapshots"]]
 

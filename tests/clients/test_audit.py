@@ -140,7 +140,7 @@ def test_query_merges_all_nodes(region):
     region.run(f"audit query --operator-cert {env['KEYWARD_CERT']} --operator-key {env['KEYWARD_KEY']}", status=3)
     assert [record["eventName"] for record in region.query("--outcome denied")] == ["GetAuditHeads"]
     for bad in ["--outcome good", "--key-id alias/a", "--key-id 1234abcd",
-                "--since 2026-02-01 --until 2026-01-01", "--node 1 --directory ."]:
+                "--since 2026-02-01 --until 2026-01-01", f"--node 1 --directory {region.segments(1)[0].parent}"]:
         region.run(f"audit query {bad}", status=2)
     assert "has no audit trail" in region.run("audit query --directory .", status=1).stderr
     assert "knows no node 9" in region.run("audit query --node 9", status=7).stderr
@@ -163,7 +163,7 @@ def test_an_edit_is_located_and_not_exported(region):
     lines = path.read_bytes().splitlines(keepends=True)
     at = next(at for at, line in enumerate(lines) if b"user/dev" in line)
     edited = lines[at].replace(b"user/dev", b"user/eve")
-    for line, query_status in [(edited, 1), (forge(edited), 0), (b"", 1)]:
+    for line, query_status in [(edited, 7), (forge(edited), 0), (b"", 7)]:
         with replaced(path, b"".join([*lines[:at], line, *lines[at + 1:]])):
             found = region.finding("--node 2")
             assert os.path.samefile(found["File"], path) and found["Offset"] == len(b"".join(lines[:at]))
@@ -297,7 +297,7 @@ def test_forgeries_on_stopped_nodes_stay_visible(binary):
         wait_until(lambda: region.metric(2, "audit_chain_broken") == 1)
         wait_until(lambda: region.metric(2, "audit_uncommitted_records") == 0)
         assert "rewritten" in region.finding("--node 2")["Problem"]
-        assert region.query("--node 2 --event DetectBrokenAuditChain", status=1)
+        assert region.query("--node 2 --event DetectBrokenAuditChain", status=7)
 
         region.run("cluster remove 2")
         assert "former member 2" in region.run("audit verify", status=1).stderr

@@ -244,7 +244,7 @@ def test_a_node_that_is_down_fails_the_search_and_the_review(regions, auditor):
     regions.fault("down", f"{REGION}/3")
     try:
         for command in ["events", "review"]:
-            assert "node 3 does not respond" in auditor.fails(f"audit {command}", status=1)
+            assert "node 3 does not respond" in auditor.fails(f"audit {command}", status=7)
         with Console(regions.binary, auditor.env, cwd=regions.data) as console:
             assert "node 3 does not respond" in (page := console.client.get("/audit")).text
             assert "would be incomplete" in console.client.press(page, "Export", status=503).text

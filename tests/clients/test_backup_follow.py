@@ -215,7 +215,7 @@ def test_a_part_reveals_old_disks_and_outlives_retention(binary, tmp_path):
         # This change gets the number of the lost one.
         blobs.append(site.encrypt(site.new_key()))
         assert "runs on disks that are older" in site.job.fails("run")
-        site.job("run", "--keep-snapshots=1")
+        site.job.run_unmerged("--keep-snapshots=1")
     (kept,) = (snapshot["Name"] for snapshot in site.job("list")["Snapshots"] if snapshot["Kept"])
     with site.restored("--refuse-losses") as (report, app):
         assert all(decrypts(app, blob) for blob in blobs) and report["HistoriesMerged"] == [kept]

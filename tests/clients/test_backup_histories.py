@@ -176,7 +176,9 @@ def test_archived_objects_stop_no_restore_but_an_archived_end_is_a_loss(forked):
         s3.archived = {name for name in s3.versions if name.startswith("audit/node-1/")}
         whole = plan(site, "backup", "restore", "--refuse-losses", **env)
         assert whole["AuditChecked"].startswith("incomplete") and whole["KeysMerged"] == [forked.first]
-        trails = site.job("verify", "--newest", **env)["Trails"]
+        verified = site.job.call("backup", "verify", "--newest", **env)
+        assert "the backups are intact" in verified.stderr
+        trails = json.loads(verified.stdout)["Trails"]
         assert [trail["Status"] for trail in trails] == ["incomplete", "intact"]
         assert "objects are archived: node-1" in site.job.fails("verify", **env)
 
@@ -202,7 +204,7 @@ def test_an_end_of_a_replaced_authority_is_merged_only_when_named(binary, tmp_pa
     with site.restored(snapshot=tmp_path / "early") as (_, app):
         operator = operator_of(app)
         replace_authority(app.regions, operator, "removed")
-        site.job("run", KEYWARD_ENDPOINTS=app.env["KEYWARD_ENDPOINTS"])
+        site.job.run_unmerged(KEYWARD_ENDPOINTS=app.env["KEYWARD_ENDPOINTS"])
     refused = plan(site, "backup", "restore")
     assert (refused["HistoriesNotMerged"], refused["KeysMerged"]) == ([end], [])
     assert "present authority has not signed it" in str(refused["Warnings"])
@@ -326,7 +328,7 @@ def test_a_recovery_from_a_lagging_node_does_not_hide_what_the_store_has(region)
     assert end in job.fails("verify")
     assert job("rehearse", "--config", survivor.config)["HistoriesMerged"] == [end]
 
-    assert "pass --keys-may-be-lost" in region.admin.run(f"backup adopt {job.store}", status=1).stderr
+    assert "pass --keys-may-be-lost" in region.admin.run(f"backup adopt {job.store}", status=3).stderr
     region.admin.run(f"backup adopt {job.store} --keys-may-be-lost")
     job.fails("run")
     region.admin.run("backup status", status=1)

@@ -24,7 +24,7 @@ def test_a_history_whose_clock_was_ahead_neither_becomes_the_base_nor_revokes_an
         site.job("run", LD_PRELOAD=shifted_clock(tmp_path, 48 * 60))
     with site.restored(snapshot=tmp_path / "early") as (_, app):
         operator_of(app)(f"principal create {IAM}:user/later --kind user --out {tmp_path}/later")
-        site.job("run", KEYWARD_ENDPOINTS=app.env["KEYWARD_ENDPOINTS"])
+        site.job.run_unmerged(KEYWARD_ENDPOINTS=app.env["KEYWARD_ENDPOINTS"])
     with site.restored("--refuse-losses") as (report, app):
         assert decrypts(app.person("later"), blob)
         assert report["PrincipalsDisabledLater"] == report["PrincipalsLost"] == []
@@ -41,7 +41,7 @@ def test_a_restore_names_the_entities_that_two_histories_have_each_restricted(bi
         site.job("run")
         site.restore(tmp_path / "early")
         site("policy detach KeywardAuditor user/torn")
-        site.job("run")
+        site.job.run_unmerged()
     restored = plan(site, "backup", "restore")
     assert any(f"Two histories have each changed {IAM}:user/torn," in it for it in restored["Warnings"])
     assert f"{IAM}:user/torn" in restored["PrincipalsDisabledLater"]
@@ -225,6 +225,6 @@ def test_a_restore_says_that_a_merged_history_had_the_backup_rule(binary, tmp_pa
             wait_until(lambda: site.run("backup rule enable", status=None).returncode == 0)
             encrypt_with_new_key(site)
         site.restore(tmp_path / "early")
-        site.job("run")
+        site.job.run_unmerged()
     restored = plan(site, "backup", "restore")
     assert not restored["BackupRule"] and any("backup rule enable" in it for it in restored["Warnings"])

@@ -156,7 +156,7 @@ def test_two_histories_are_restored_from_a_bucket_also_after_all_was_deleted(bin
             blobs = [site.encrypt(site.new_key())]
         (end,) = site.job.snapshots()
         site.restore(tmp_path / "early")
-        site.job("run")
+        site.job.run_unmerged()
         with site.job.following("--keep-snapshots=1"):
             site.enable_rule()
             blobs.append(site.encrypt(site.new_key()))

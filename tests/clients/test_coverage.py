@@ -71,7 +71,7 @@ def test_crashes_retention_and_former_members(binary):
         with urllib.request.urlopen(f"http://{region.address(1, 'observe')}/metrics/usage") as page:
             this_month = json.loads(region.run("usage report").stdout)["NotCovered"]
             assert f"\nkeyward_usage_gaps {len(this_month)}\n" in page.read().decode()
-        assert "node 3 crashed" in region.run("audit query").stderr
+        assert "node 3 crashed" in region.run("audit query", status=None).stderr
 
         # Retention removes the first records of node 3.
         early = region.query("--node 2 --newest --limit 1")[0]["eventTime"]
@@ -132,7 +132,7 @@ def test_gaps_reach_to_a_removal_and_stay_in_place_when_the_clock_is_advanced(bi
         before_removal = now()
         region.run("cluster remove 3")
         region.regions.advance_clock(days=2)
-        gaps = export(region, "removed", f"--since {before_removal} --strict", status=1)
+        gaps = export(region, "removed", f"--since {before_removal} --strict", status=INCOMPLETE)
         [gap] = [gap for gap in gaps if gap["Kind"] == "FormerMember"]
         # The node has 15 s to stop.
         earliest, latest = (datetime.datetime.fromisoformat(time) for time in [before_removal, now()])

@@ -235,7 +235,7 @@ def test_the_old_secrets_forge_nothing_and_the_rest_is_listed(site):
     eu.fails("secrets replace --yes", status=FAILED)
     assert not works(site.nobody, f"cluster join {site.machine('invited')}", stdin=invitation)
     assert "wrong hands" in eu.fails("recovery-key set old.key.pub")
-    eu("snapshot save between.snapshot")
+    assert "no recovery key opens it" in eu.fails("snapshot save between.snapshot", status=FAILED)
     assert not works(site.nobody, "snapshot verify between.snapshot --recovery-key old.key")
     assert steps(eu) == ["RecoveryKey", "Snapshot"]
     eu("recovery-key create stale.key")

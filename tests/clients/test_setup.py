@@ -149,7 +149,7 @@ def test_a_replacement_gets_the_root_and_the_settings_that_the_members_have_toda
         wait_until(lambda host=host: fleet.readiness(host) == "ready\n")
     assert "audit.keep_days" in fleet.fails(fleet.installation(FIRST))
 
-    for _ in range(2):
+    for turn in range(2):
         assert "is not lost" in fleet.fails(f"setup kits region --replace {SECOND}")
         fleet.lose(SECOND)
         wait_until(lambda: not all(node["Up"] for node in fleet.operator("cluster status")["Nodes"]))
@@ -158,6 +158,9 @@ def test_a_replacement_gets_the_root_and_the_settings_that_the_members_have_toda
         assert "audit.keep_days = 400" in warning and "pkcs11" in warning
         assert "has the data of a node" in fleet.fails(f"setup install region/kits/{SECOND}.kit --into {THIRD}")
         fleet.install(SECOND)
+        assert "outdated-recovery-key" in fleet.run("cluster status --check", 5, **fleet.variables()).stderr
+        fleet.operator(f"recovery-key create recovery-{turn}.key")
+        fleet.operator(f"recovery-key set recovery-{turn}.key.pub")
         fleet.until_whole(3)
         assert not fleet(fleet.installation(SECOND))["Changed"]
         assert {it.split(":")[0] for node in fleet.operator("cluster status")["Nodes"] for it in node["Roots"]} == {

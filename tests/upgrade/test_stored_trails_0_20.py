@@ -27,9 +27,10 @@ def test_a_store_is_searched_and_continued(old, binary, tmp_path):
             made += call(site, key, 2)
             assert search(site, status=0)[0] == made
             wait_until(lambda: site.works("cluster upgrade finalize --yes"))
-            made += call(site, key, 2)
+            # Finalizing causes a run, which can store the next calls too.
+            wait_until(lambda: made.extend(call(site, key, 1)) or pieces(job))
             until_stored(job, made)
-            assert pieces(job) and search(site, status=0)[0] == made
+            assert search(site, status=0)[0] == made
         job("run")
     assert stored(job) == made and files == {it: it.read_bytes() for it in files}
     assert {name: it["Status"] for name, it in job.trails().items()} == {"node-1": "intact"}
