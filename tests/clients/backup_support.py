@@ -117,11 +117,13 @@ class Job:
         assert result.returncode == status, result.stdout + result.stderr
         return result.stdout + result.stderr
 
-    def run_unmerged(self, *options: str, **env: str) -> None:
+    def run_unmerged(self, *options: str, **env: str) -> Any:
         """Stores a backup of a Region that lacks something of its store. That is the run's only problem."""
         result = self.call("backup", "run", *options, **env)
-        [problem] = json.loads(result.stdout)["Problems"]
+        report = json.loads(result.stdout)
+        [problem] = report["Problems"]
         assert result.returncode == 1 and "lacks keys or revocations" in problem
+        return report
 
     def snapshots(self) -> list[str]:
         return [snapshot["Name"] for snapshot in self("list")["Snapshots"]]

@@ -60,11 +60,12 @@ def test_a_backup_job_reveals_old_disks_and_keeps_the_snapshot_from_before(site,
     image, kept = site.take_image(), []
     for _ in range(2):
         site(f"key cancel-deletion {key}")
-        kept.append(os.path.basename(job("run")["Snapshot"]))
+        report = job.run_unmerged() if kept else job("run")
+        kept.append(os.path.basename(report["Snapshot"]))
         site.return_to(image)
         assert "older than its last backup" in job.fails("run")
         assert site("region history")["Cause"] == "old-disks"
-    job("run", "--keep-snapshots", 1)
+    job.run_unmerged("--keep-snapshots=1")
     assert job.snapshots()[:-1] == kept
     assert site.conflicts() == {(REGION, "old-disks")} and not site.works("region history --check")
     delete(site, site.regions)

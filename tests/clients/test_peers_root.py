@@ -46,6 +46,9 @@ def replace(fleet, host):
     wait_until(lambda: not member(fleet, host)["Up"] and any(it["Leader"] for it in status(fleet)))
     said = fleet.run(f"setup kits region --replace {host}").stderr
     fleet.install(host)
+    if "new certificate authority" in said:
+        fleet.operator(f"recovery-key create recovery-{host}.key")
+        fleet.operator(f"recovery-key set recovery-{host}.key.pub")
     fleet.until_whole(3)
     return said
 

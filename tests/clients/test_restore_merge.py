@@ -245,7 +245,7 @@ def test_a_source_is_merged_afterwards_and_nothing_of_either_is_lost(site, lost)
         admin(f"key rotate {lost.rotated}")
         ciphertexts = [*lost.ciphertexts, encrypt(admin, lost.rotated)]
         shutil.copytree(site.data / "store", site.data / "continued")
-        operator("backup run --to continued --keys-may-be-lost")
+        assert "lacks keys" in operator.fails("backup run --to continued --keys-may-be-lost", status=1)
         ciphertexts.append(encrypt(admin, new_key(admin)))
     paths = {
         "/var/backups/keyward/eu-west-1": "continued",

@@ -180,7 +180,7 @@ def test_an_end_that_the_region_knows_of_is_a_loss_without_its_store(binary, tmp
         encrypt_with_new_key(site)
         end = site.job("run", "--to=other")["Snapshot"].rsplit("/")[-1]
         site.restore(tmp_path / "early")
-        site.job("run", "--to=other")
+        site.job.run_unmerged("--to=other")
         site.job("run")
     with site.restored() as (report, _):
         assert (report["Verdict"], report["HistoriesNotMerged"]) == ("with-losses", [end])

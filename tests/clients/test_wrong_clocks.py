@@ -226,7 +226,7 @@ def test_a_clock_that_was_behind_removes_no_audit_record(binary, tmp_path):
         keep_days(site, 1)
         start_with_clock(site, "5d")
         wait_until(lambda: not has_first_record(site))
-        assert key in site.run("audit query --event CreateKey --output json").stdout
+        assert key in site.run("audit query --event CreateKey --output json", status=7).stdout
 
 
 def test_one_wrong_clock_hides_no_call_from_a_search_by_time(binary):

@@ -187,6 +187,12 @@ class Region:
         """Runs a command of the operator that must succeed."""
         return binary.succeeds(*arguments, *self.connection(node=node))
 
+    def save_snapshot(self, binary, file):
+        """The Region has no recovery key, so the command does its work and fails."""
+        result = binary.run("snapshot", "save", file, "--output", "json", *self.connection())
+        assert result.returncode == 1 and "no recovery key opens it" in result.stderr, result.stderr
+        return json.loads(result.stdout)
+
     def leader(self, binary):
         def find():
             leaders = [row["Node"] for row in self.operate(binary, "cluster", "status")["Nodes"] if row["Leader"]]

@@ -122,6 +122,14 @@ class Node:
         assert result.returncode == 0, f"{arguments}: {result.stdout}{result.stderr}"
         return json.loads(result.stdout)
 
+    def save_snapshot(self, file: str) -> None:
+        """Saves a snapshot of a Region that may have no recovery key, which fails the command after its work."""
+        result = self.run("snapshot", "save", file)
+        if request := APPROVAL.search(result.stderr):
+            self.text("approval", "approve", request[1], caller=f"{self.region}/second")
+            result = self.run("snapshot", "save", file)
+        assert result.returncode == 0 or "no recovery key opens it" in result.stderr, result.stderr
+
     def launch(self) -> Process:
         log = self.deployment.directory / f"{self.name}.log"
         self.server = self.deployment.spawn([self.deployment.binary, "server", "--config", self.config], log)

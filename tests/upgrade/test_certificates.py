@@ -159,7 +159,7 @@ def test_every_ca_file_and_every_caller_outlives_five_removals(region):
     wait_until(lambda: all(later.succeeds("key", "list", caller=caller) for caller in callers))
 
     # A restored Region presents the same chain.
-    node("snapshot", "save", "last.snapshot")
+    node.save_snapshot("last.snapshot")
     node.stop()
     shutil.rmtree(node.directory / "data")
     node("snapshot", "restore", "last.snapshot", "--config", node.config)

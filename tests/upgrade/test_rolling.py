@@ -164,7 +164,7 @@ class Upgrade:
         self.load.keep(region, accepts(GrpcClient, RenewedPrincipal(region, new).renewed))
 
         backup = region.directory / "unfinalized.snapshot"
-        saved = region.operate(new, "snapshot", "save", backup)
+        saved = region.save_snapshot(new, backup)
         verified = old.succeeds("snapshot", "verify", backup, "--config", region.nodes[0].config)
         assert verified["Restores"] and verified["Keys"] == saved["Keys"] > 0
 
@@ -229,7 +229,7 @@ def test_an_old_node_installs_the_raft_snapshot_of_a_new_leader(upgraded, old, n
     decrypts, principal = encrypt_with_new_key(region), RenewedPrincipal(region, new)
     # The log of a restored Region begins after the backup, so only a Raft snapshot can give a node the rows.
     backup = region.directory / "backup.snapshot"
-    region.operate(new, "snapshot", "save", backup)
+    region.save_snapshot(new, backup)
     leader.stop()
     leader.data.rename(leader.directory / "lost")
     leader.id = new.succeeds("snapshot", "restore", backup, "--config", leader.config)["NodeId"]
@@ -329,7 +329,7 @@ def test_the_old_binary_rejects_the_backup_of_a_finalized_region(upgraded, old, 
     region, [node] = upgraded, upgraded.nodes
     decrypts, backup = encrypt_with_new_key(region), region.directory / "finalized.snapshot"
     region.operate(new, *FINALIZE)
-    region.operate(new, "snapshot", "save", backup)
+    region.save_snapshot(new, backup)
     node.stop()
     node.data.rename(region.directory / "lost")
 

@@ -381,6 +381,6 @@ def test_shares_unlock_a_paused_region(old):
     for share in ["share-1", "share-3"]:
         node.text("root", "submit-share", root["Node"], root["Root"], stdin=(node.directory / share).read_text())
     node.wait_until_paused()
-    node.approved("snapshot", "save", "paused.snapshot")
+    node.save_snapshot("paused.snapshot")
     node.resume()
     assert_same_files(old)
