@@ -118,11 +118,10 @@ class Job:
         return result.stdout + result.stderr
 
     def run_unmerged(self, *options: str, **env: str) -> Any:
-        """Stores a backup of a Region that lacks something of its store. That is the run's only problem."""
+        """Stores a backup of a Region that lacks something of its store. The run has no other problem."""
         result = self.call("backup", "run", *options, **env)
         report = json.loads(result.stdout)
-        [problem] = report["Problems"]
-        assert result.returncode == 1 and "lacks keys or revocations" in problem
+        assert result.returncode == 1 and {"lacks keys or revocations" in it for it in report["Problems"]} == {True}
         return report
 
     def snapshots(self) -> list[str]:

@@ -52,6 +52,7 @@ def runs_anything(commands):
     return any(re.search(r"\bkeyward ", it) and not why_not_run(it) for it in commands)
 
 
+@pytest.mark.integration
 def test_no_walk_loses_a_key_or_exposes_one(binary, tmp_path, walks):
     def problems_of(name):
         root = tmp_path / name.replace("/", "-")
