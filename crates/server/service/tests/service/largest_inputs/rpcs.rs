@@ -144,7 +144,7 @@ async fn of_backups(grpc: &Grpc<'_>) {
     };
     let (store, histories) = ("s".repeat(2048), Vec::from_iter((1..=256).map(stored)));
     call!(grpc, ReportStoreRequest, store = store.clone(), histories = histories);
-    call!(grpc, AdoptStoreRequest, store = store);
+    call!(grpc, AdoptStoreRequest, store = store, keys_may_be_lost = true);
     let kinds = ["file", "passphrase", "pkcs11", "tpm", "aws-kms", "shamir"];
     call!(grpc, SetRootKindsRequest, kinds = kinds.map(str::to_owned).to_vec());
     call!(grpc, SetRootKindsRequest, kinds = Vec::new());
