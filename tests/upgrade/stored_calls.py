@@ -106,4 +106,6 @@ def with_current_names(call: Call) -> Call:
 
 
 def load_calls(path: Path) -> list[Call]:
-    return [with_current_names(Call(**json.loads(line))) for line in path.read_text().splitlines()]
+    """Earlier versions claimed of each gap in the usage that the trail has its calls."""
+    text = path.read_text().replace("The audit trail has them", "A search of the audit trail shows which were recorded")
+    return [with_current_names(Call(**json.loads(line))) for line in text.splitlines()]
