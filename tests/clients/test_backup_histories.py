@@ -177,7 +177,7 @@ def test_archived_objects_stop_no_restore_but_an_archived_end_is_a_loss(forked):
         whole = plan(site, "backup", "restore", "--refuse-losses", **env)
         assert whole["AuditChecked"].startswith("incomplete") and whole["KeysMerged"] == [forked.first]
         verified = site.job.call("backup", "verify", "--newest", **env)
-        assert "the backups are intact" in verified.stderr
+        assert verified.returncode == 1 and "the backups are intact, but" in verified.stderr
         trails = json.loads(verified.stdout)["Trails"]
         assert [trail["Status"] for trail in trails] == ["incomplete", "intact"]
         assert "objects are archived: node-1" in site.job.fails("verify", **env)

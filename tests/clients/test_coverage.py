@@ -71,7 +71,9 @@ def test_crashes_retention_and_former_members(binary):
         with urllib.request.urlopen(f"http://{region.address(1, 'observe')}/metrics/usage") as page:
             this_month = json.loads(region.run("usage report").stdout)["NotCovered"]
             assert f"\nkeyward_usage_gaps {len(this_month)}\n" in page.read().decode()
-        assert "node 3 crashed" in region.run("audit query", status=None).stderr
+        found = region.run("audit query", status=None)
+        assert "node 3 crashed" in found.stderr
+        assert found.returncode == (INCOMPLETE if "retention has removed" in found.stderr else 0)
 
         # Retention removes the first records of node 3.
         early = region.query("--node 2 --newest --limit 1")[0]["eventTime"]
